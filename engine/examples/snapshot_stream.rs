@@ -50,7 +50,7 @@ fn main() -> Result<()> {
     writer.publish()?;
 
     println!("{}", transfer(&leader, &follower, 2).expect_err("the snapshot has more than two chunks"));
-    assert_eq!(follower.snapshot(GROUP)?, None);
+    assert_eq!(follower.group(GROUP)?.snapshot, None);
 
     drop(follower);
     let (follower, _) = Engine::open(dir.path().join("node-2"), Options::default())?;

@@ -43,9 +43,12 @@ mod point_in_time;
 mod snapshots;
 pub(crate) mod target;
 
+#[doc(hidden)]
 pub use files::BackupFile;
 use files::{Files, Source};
+#[doc(hidden)]
 pub use point_in_time::{Bookmark, Continuity};
+#[doc(hidden)]
 pub use target::refuse_inside_store;
 
 /// The most attempts at a backup while a writer in another process changes the files.
@@ -112,7 +115,7 @@ pub(crate) struct RecoveryPreview {
 impl Backup {
     /// Takes a backup of the store or checkpoint in `dir`. It includes every write acknowledged before the
     /// call. If another process has the store open, read it through [`Backup::with_retries`]. A mirror member
-    /// is refused, because it may be behind; see [`Backup::of_member`].
+    /// is refused, because it may be behind.
     ///
     /// Corruption that only blocks single groups is not an error here, so that the other groups can be
     /// [restored](Backup::write_to). [`Backup::lost`] lists it.
@@ -193,6 +196,7 @@ impl Backup {
     }
 
     /// Reconstructs a backup from its [files](Backup::files), and validates them as an open would.
+    #[doc(hidden)]
     pub fn from_files(files: BTreeMap<String, BackupFile>) -> Result<Self> {
         let vfs = Files::from(files).as_vfs();
         Self::scan_unlocked(&vfs, &identify(&vfs)?, true, false)
@@ -293,12 +297,14 @@ impl Backup {
 
     /// The identity of the store that was backed up.
     #[must_use]
+    #[doc(hidden)]
     pub fn identity(&self) -> Identity {
         self.shape.identity
     }
 
     /// The last log position in the backup.
     #[must_use]
+    #[doc(hidden)]
     pub fn position(&self) -> Position {
         self.view.report.position
     }
@@ -306,6 +312,7 @@ impl Backup {
     /// The files, keyed by their path in a store. Reads are not verified, so [check](Backup::check) each
     /// copy.
     #[must_use]
+    #[doc(hidden)]
     pub fn files(&self) -> &BTreeMap<String, BackupFile> {
         &self.files
     }

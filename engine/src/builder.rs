@@ -4,31 +4,15 @@
 //! Each new setting is therefore a method of [`Builder`], whose fields are private.
 
 mod auto;
+pub(crate) mod plan;
 
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::path::PathBuf;
 
-use seawall_format::types::Identity;
-
-#[cfg(doc)]
-use crate::Engine;
-use crate::engine::RawEngine;
-use crate::engine::staging::Staging;
 use crate::log::compression::Compression;
-use crate::metadata::guard::Guard;
-use crate::metadata::identity::{self, Feature, Release};
-use crate::mirror::Places;
-use crate::recovery::Conditions;
-use crate::types::error::{Error, Result};
-use crate::types::options::{CreateOptions, Options};
-use crate::types::report::RecoveryReport;
-use crate::vfs::{Access, DynVfs};
-
-/// Log filters of applications match this released name.
-const LOG_TARGET: &str = "seawall::engine::builder";
-const NO_GUARD: &str = "no guard file can be written next to the store, so a rollback would go unnoticed; choose a place for one";
-const GUARD_INSIDE: &str =
-    "the guard file is inside the store and would be rolled back with it; move it elsewhere";
+use crate::metadata::identity::{Feature, Release};
+use crate::types::options::Options;
+#[cfg(doc)]
+use crate::{CreateOptions, Engine, Error};
 
 /// Creates and opens stores with settings that [`CreateOptions`] and [`Options`] do not have.
 ///
@@ -60,19 +44,7 @@ pub struct Builder {
     catch_up_after_loss: bool,
     scrub_rate: u64,
     guard_file: Option<PathBuf>,
-    /// An open compares the store with the guard file, and leaves its updates to the caller.
-    only_checks_guard: bool,
     supervised: bool,
-}
-
-impl RawEngine {
-    /// Opens a directory of the real file system, together with its mirror if the options have one.
-    pub(crate) fn open(dir: &Path, options: &Options) -> Result<(Self, RecoveryReport)> {
-        match &options.mirror {
-            None => Self::open_in(DynVfs::at(dir), options),
-            Some(second) => Self::open_both([dir, &second.dir], Conditions::of(options)),
-        }
-    }
 }
 
 impl Builder {
@@ -124,20 +96,28 @@ impl Builder {
         self
     }
 
-    /// Keeps at least this many bytes free for the next snapshot: see [`Engine::set_snapshot_headroom`].
+    /// Keeps at least this many bytes free for the next snapshot.
+    ///
+    /// The store estimates the next snapshot from those that it holds. Set this if your snapshots are stored elsewhere on the same
+    /// disk, or if the first one will be large.
     pub fn snapshot_headroom(mut self, bytes: u64) -> Self {
         self.snapshot_headroom = bytes;
         self
     }
 
-    /// Keeps at most this many bytes free for the next snapshot: see [`Engine::set_max_snapshot_headroom`].
+    /// Keeps at most this many bytes free for the next snapshot. Set this if each snapshot shares most of its chunks with the
+    /// last. The minimum of [`Builder::snapshot_headroom`] takes precedence.
     pub fn max_snapshot_headroom(mut self, bytes: u64) -> Self {
         self.max_snapshot_headroom = Some(bytes);
         self
     }
 
-    /// Reads sealed segments through memory mappings. This is off by default, because a disk error then kills the process
-    /// with `SIGBUS`: see [`Engine::enable_mapped_reads`].
+    /// Makes [`Engine::read`] and [`Engine::scan`] copy from memory mappings of sealed segments. That saves two system calls for
+    /// each random read. Checksums are verified as before. It is off by default.
+    ///
+    /// **If the disk fails a read, or another process truncates a segment, the process is killed by `SIGBUS`**, where it
+    /// would otherwise get an error. Deleted segments are also freed in one step instead of gradually, which can delay an
+    /// fsync on a disk that discards blocks. This has no effect on a mirrored store, or on systems other than Linux.
     pub fn mapped_reads(mut self, is_enabled: bool) -> Self {
         self.mapped_reads = is_enabled;
         self
@@ -183,143 +163,5 @@ impl Builder {
     /// named like it with `.guard` appended. If the directory's parent is not writable, an open warns and does without the guard.
     pub fn supervised(self) -> Self {
         Self { supervised: true, ..self.catch_up_after_loss(true) }
-    }
-
-    /// The settings for a store in this directory.
-    fn with_guard_for(&self, dir: &Path) -> Self {
-        let default = || self.supervised.then(|| Guard::default_path(dir))?;
-        Self { guard_file: self.guard_file.clone().or_else(default), ..self.clone() }
-    }
-
-    pub(crate) fn create_at(&self, dir: &Path, options: &CreateOptions) -> Result<Identity> {
-        if !options.allow_any_file_system {
-            crate::engine::create::refuse_network(dir)?;
-        }
-        if self.readable_by.is_some_and(|release| !release.supports(Feature::ApplicationRecords)) {
-            Staging::forbid_records(dir);
-        }
-        self.with_guard_for(dir)
-            .without_guard_if(Staging::extends_store(dir))
-            .create_raw(&DynVfs::at(dir), options)
-    }
-
-    pub(crate) fn create_raw(&self, vfs: &DynVfs, options: &CreateOptions) -> Result<Identity> {
-        let this = Self { feature_bits: self.feature_bits | self.new_feature_bits, ..self.clone() };
-        this.check()?;
-        // A directory that holds a store is refused below, with advice of its own.
-        if let Some(guard) = self.guard()?.filter(|_| !options.replacement)
-            && vfs.open(identity::NAME, Access::Read).is_err()
-        {
-            guard.records.check_unused((options.cluster, options.node))?;
-        }
-        crate::engine::create::create(vfs, options, this.needed_feature_bits())
-    }
-
-    pub(crate) fn open_at(&self, dir: &Path) -> Result<(RawEngine, RecoveryReport)> {
-        let this = self.with_guard_for(dir);
-        let lacks_guard = self.supervised && this.guard_file.is_none();
-        if Staging::extends_store(dir)
-            && let Some(guard) = this.guard()?
-        {
-            Staging::check(dir, Conditions { guard: Some(&guard.records), ..Conditions::of(&self.options) })?;
-        }
-        let this = this.without_guard_if(Staging::contains(dir));
-        let (engine, mut report) = match &this.options.mirror {
-            None => this.open_raw(DynVfs::at(dir))?,
-            Some(mirror) => this.open_checked(this.guard()?, |conditions| {
-                RawEngine::open_both([dir, &mirror.dir], conditions)
-            })?,
-        };
-        if this.has_guard_in(dir) || this.options.mirror.as_ref().is_some_and(|it| this.has_guard_in(&it.dir))
-        {
-            tracing::warn!(target: LOG_TARGET, "{GUARD_INSIDE}");
-            report.warn(Some(GUARD_INSIDE));
-        } else if lacks_guard {
-            tracing::warn!(target: LOG_TARGET, "{NO_GUARD}");
-            report.warn(Some(NO_GUARD));
-        }
-        Ok((engine, report))
-    }
-
-    fn without_guard_if(&self, is_exempt: bool) -> Self {
-        Self { guard_file: self.guard_file.clone().filter(|_| !is_exempt), ..self.clone() }
-    }
-
-    fn has_guard_in(&self, dir: &Path) -> bool {
-        let guard = self.guard_file.as_ref().and_then(|path| path.canonicalize().ok());
-        guard.zip(dir.canonicalize().ok()).is_some_and(|(guard, dir)| guard.starts_with(dir))
-    }
-
-    pub(crate) fn open_raw(&self, vfs: DynVfs) -> Result<(RawEngine, RecoveryReport)> {
-        self.open_guarded(self.guard()?, vfs)
-    }
-
-    pub(crate) fn open_guarded(
-        &self,
-        guard: Option<Guard>,
-        vfs: DynVfs,
-    ) -> Result<(RawEngine, RecoveryReport)> {
-        self.open_checked(guard, |conditions| {
-            RawEngine::open_plain(vfs, Conditions { may_catch_up: self.catch_up_after_loss, ..conditions })
-        })
-    }
-
-    pub(crate) fn open_mirrored_raw(&self, members: Places) -> Result<(RawEngine, RecoveryReport)> {
-        self.open_mirror_guarded(self.guard()?, members)
-    }
-
-    pub(crate) fn open_mirror_guarded(
-        &self,
-        guard: Option<Guard>,
-        members: Places,
-    ) -> Result<(RawEngine, RecoveryReport)> {
-        self.open_checked(guard, |conditions| RawEngine::open_over(members, conditions))
-    }
-
-    fn guard(&self) -> Result<Option<Guard>> {
-        self.guard_file.as_deref().map(Guard::at).transpose()
-    }
-
-    fn open_checked(
-        &self,
-        guard: Option<Guard>,
-        open: impl FnOnce(Conditions<'_>) -> Result<(RawEngine, RecoveryReport)>,
-    ) -> Result<(RawEngine, RecoveryReport)> {
-        self.check()?;
-        let records = guard.as_ref().map(|guard| &guard.records);
-        let (mut engine, report) = open(Conditions { guard: records, ..Conditions::of(&self.options) })?;
-        guard.filter(|_| !self.only_checks_guard).map_or(Ok(()), |guard| engine.start_guard(guard))?;
-        self.configure((engine, report))
-    }
-
-    fn needed_feature_bits(&self) -> u32 {
-        let compresses = self.compression != Compression::None;
-        self.feature_bits | if compresses { Feature::CompressedEntries.bit() } else { 0 }
-    }
-
-    fn check(&self) -> Result<()> {
-        let is_supported = |feature| self.readable_by.is_none_or(|release| release.supports(feature));
-        if Feature::all_in(self.needed_feature_bits()).into_iter().all(is_supported) {
-            return Ok(());
-        }
-        let why = "that release lacks a requested feature; leave out the feature, or name a later release";
-        Err(Error::InvalidOption { option: "readable_by", why })
-    }
-
-    fn configure(&self, opened: (RawEngine, RecoveryReport)) -> Result<(RawEngine, RecoveryReport)> {
-        let (engine, _) = &opened;
-        engine.set_snapshot_headroom(self.snapshot_headroom);
-        engine.set_max_snapshot_headroom(self.max_snapshot_headroom.unwrap_or(u64::MAX));
-        if self.mapped_reads {
-            engine.enable_mapped_reads();
-        }
-        for feature in Feature::all_in(self.feature_bits) {
-            engine.enable_feature(feature)?;
-        }
-        engine.set_compression(self.compression)?;
-        if self.scrub_rate > 0 {
-            engine.scrub_in_background(self.scrub_rate, Duration::ZERO)?;
-        }
-        Ok(opened)
     }
 }

@@ -171,7 +171,7 @@ impl RawEngine {
             was_closed: report.clean,
             supervision: Mutex::default(),
         };
-        engine.hold_stale_groups();
+        engine.hold_groups();
         engine.finish_repairs(&damaged, &mut report)?;
         Ok((engine, report))
     }

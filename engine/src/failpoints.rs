@@ -1,7 +1,7 @@
 //! Failpoints, through which the checker injects bugs to show that it would find them.
 //!
 //! A failpoint is a statement that compiles to nothing without the feature `failpoints`, so the engine never depends on one.
-//! With the same feature, the simulator shrinks the engine's [capacities](capacity), so that small stores overflow them.
+//! With that feature or `mem`, the simulators shrink the [capacities](capacity), so that small stores overflow them.
 
 use std::ops::RangeInclusive;
 
@@ -23,6 +23,10 @@ macro_rules! failpoint {
 #[cfg(feature = "failpoints")]
 thread_local! {
     static ENABLED: std::cell::Cell<Option<&'static str>> = const { std::cell::Cell::new(None) };
+}
+
+#[cfg(any(feature = "failpoints", feature = "mem"))]
+thread_local! {
     static CAPACITY_SEED: std::cell::Cell<Option<u64>> = const { std::cell::Cell::new(None) };
 }
 
@@ -38,17 +42,17 @@ pub(crate) fn is_enabled(bug: &str) -> bool {
 }
 
 /// Makes a seed choose the capacities in this thread, or restores their real values.
-#[cfg(feature = "failpoints")]
+#[cfg(any(feature = "failpoints", feature = "mem"))]
 pub fn shrink_capacities(seed: Option<u64>) {
     CAPACITY_SEED.set(seed);
 }
 
-/// The size of an internal list, buffer or round, which is the end of `range`.
+/// The size of an internal list, buffer, round or pause, which is the end of `range`.
 ///
 /// A seed shrinks three quarters of all capacities to between one and four times the start of their range.
 #[inline]
 pub(crate) fn capacity(_name: &str, range: RangeInclusive<usize>) -> usize {
-    #[cfg(feature = "failpoints")]
+    #[cfg(any(feature = "failpoints", feature = "mem"))]
     if let Some(seed) = CAPACITY_SEED.get() {
         let mut hasher = crc32fast::Hasher::new_with_initial(seed as u32);
         hasher.update(_name.as_bytes());

@@ -18,7 +18,9 @@ use crate::vfs::{DynVfs, Vfs};
 
 pub use crate::engine::staging::Staging;
 #[cfg(feature = "failpoints")]
-pub use crate::failpoints::{enable_failpoints, shrink_capacities};
+pub use crate::failpoints::enable_failpoints;
+#[cfg(any(feature = "failpoints", feature = "mem"))]
+pub use crate::failpoints::shrink_capacities;
 pub use crate::log::footer::{read_runs, read_table, read_trailer};
 pub use crate::log::window::Window;
 pub use crate::metadata::identity::read as read_identity;

@@ -28,12 +28,15 @@ pub mod supervised;
 mod terms;
 mod window;
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_format::types::{GroupId, Index, Term};
 
+use self::core::Damage;
 use crate::engine::RawEngine;
+use crate::failpoints::capacity;
 use crate::sync::{Mutex, lock};
 use crate::types::error::{Error, Result};
 use crate::types::report::Lost;
@@ -171,6 +174,10 @@ impl RawReplica {
         self.engine.lost_of(self.log, self.snapshots)
     }
 
+    fn lost_entries(&self) -> Vec<RangeInclusive<u64>> {
+        Damage { lost: self.lost(), ..Damage::default() }.entries().collect()
+    }
+
     pub fn snapshots_without_space(&self) -> usize {
         self.engine.snapshots_without_space()
     }
@@ -223,7 +230,7 @@ impl RawReplica {
             Some((low, last, of_run))
         };
         std::iter::successors(run_ending_at(end.0), |(first, ..)| run_ending_at(first - 1))
-            .take(SUMMARY_TERMS)
+            .take(capacity("terms of a summary", 5..=SUMMARY_TERMS))
             .collect()
     }
 
@@ -269,6 +276,13 @@ impl RawReplica {
     /// Compaction would remove the evidence, and the next start would then succeed.
     fn mark_diverged(&self) {
         self.history.mark_diverged(&self.engine, self.log);
+        if let Ok(status) = self.engine.group(self.log) {
+            self.engine.gate.close(self.log, status.incarnation);
+        }
+    }
+
+    fn is_retracted(&self) -> bool {
+        History::retracted_to(&self.engine, self.log).is_some()
     }
 
     pub fn compaction_limit(&self, wanted: Index, own: &Summary, peers: &[Summary]) -> Index {

@@ -202,7 +202,7 @@ fn graver(first: io::Error, second: io::Error) -> io::Error {
 
 /// Maps `Interrupted` to `Other`: `write_all` and `read_to_end` retry it, and a failed sync must not be
 /// retried.
-fn not_retried(kind: io::ErrorKind) -> io::ErrorKind {
+pub(crate) fn not_retried(kind: io::ErrorKind) -> io::ErrorKind {
     if kind == io::ErrorKind::Interrupted { io::ErrorKind::Other } else { kind }
 }
 

@@ -1,4 +1,4 @@
-//! The file system abstraction. All of the engine's I/O goes through [`Vfs`] and [`File`].
+//! The file system abstraction. All of the engine's I/O goes through [`Vfs`] and its files.
 //!
 //! Each method documents what a crash may undo. Paths are relative to the store's directory, which itself is `""`, and use
 //! `/` as the separator. [`os`] is the real file system, and the only user of `std::fs` and `unsafe`. The feature `mem`
@@ -27,6 +27,7 @@ pub(crate) mod write;
 pub(crate) use bad_sectors::read_or_fill;
 pub(crate) use erased::{DynFile, DynVfs, FileSystem};
 use forward::forward;
+#[doc(hidden)]
 pub use mirrored::{Mirrored, MirroredFile};
 
 /// Defines the methods of a read-only [`Vfs`] or [`File`] that fail with `ReadOnlyFilesystem`.
@@ -41,6 +42,7 @@ pub(crate) use refused;
 
 /// An [`io::Error`] payload that describes an unexpected file type, such as a symlink, a pipe or a hard-linked file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct Unusual(pub &'static str);
 
 impl Unusual {
@@ -72,6 +74,7 @@ pub(crate) fn is_full(e: &io::Error) -> bool {
 
 /// An [`io::Error`] payload: no file descriptor was available, and the call had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct OutOfDescriptors(&'static str);
 
 /// `EMFILE` and `ENFILE`, which have the same values on Linux, macOS and the BSDs.
@@ -127,6 +130,7 @@ impl std::error::Error for OutOfDescriptors {}
 
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum Access {
     /// Read-only, which works on a read-only mount. A file that is shared with a checkpoint may have another hard link.
     Read,
@@ -137,7 +141,7 @@ pub enum Access {
 }
 
 /// The directory tree of one store. If no file descriptor is available, a method that opens or creates a file or lists a
-/// directory must fail with [`OutOfDescriptors`] and have no effect.
+/// directory must fail with `OutOfDescriptors` and have no effect.
 pub trait Vfs: Clone + Send + Sync + 'static {
     /// An open file handle.
     type File: File;
@@ -163,7 +167,7 @@ pub trait Vfs: Clone + Send + Sync + 'static {
     /// itself has been synced.
     fn create(&self, path: &str) -> io::Result<Self::File>;
 
-    /// Opens an existing regular file, which must have no other hard link unless [`Access`] allows it. The handle must be a
+    /// Opens an existing regular file, which must have no other hard link unless `access` allows it. The handle must be a
     /// *new open file description*, because the kernel reports a writeback error once to each that was open before the
     /// write.
     fn open(&self, path: &str, access: Access) -> io::Result<Self::File>;
@@ -212,6 +216,7 @@ pub trait Vfs: Clone + Send + Sync + 'static {
 }
 
 /// An open file handle: an *open file description* in POSIX terms.
+#[doc(hidden)]
 pub trait File: Send + Sync + 'static {
     /// The file's length in bytes.
     fn len(&self) -> io::Result<u64>;
@@ -314,6 +319,7 @@ pub trait File: Send + Sync + 'static {
 }
 
 /// A read-only memory mapping of a file. It shows later writes to the file, so its bytes can only be copied.
+#[doc(hidden)]
 pub trait Mapping: Send + Sync {
     /// The length that the file had when it was mapped.
     fn size(&self) -> u64;
@@ -336,6 +342,7 @@ pub(crate) fn resize_for_read(buffer: &mut Vec<u8>, len: usize) {
 
 /// Reads exactly `buf.len()` bytes, continuing after `EINTR` and short reads. Fails with `UnexpectedEof` at the end of the
 /// file.
+#[doc(hidden)]
 pub fn read_exact_at(file: &(impl File + ?Sized), mut buf: &mut [u8], mut offset: u64) -> io::Result<()> {
     while !buf.is_empty() {
         match file.read_at(buf, offset) {
@@ -399,18 +406,21 @@ pub(crate) fn tell_misread(path: &str, places: &[u64]) {
 
 /// Writes all of `buf` at `offset`, continuing after `EINTR` and short writes.
 #[track_caller]
+#[doc(hidden)]
 pub fn write_all_at<V: Vfs>(file: &V::File, buf: &[u8], offset: u64) -> io::Result<()> {
     write::write_all_at(file, buf, offset)
 }
 
 /// Like [`write_all_at`], for several buffers. The slices are consumed.
 #[track_caller]
+#[doc(hidden)]
 pub fn write_slices_at<V: Vfs>(file: &V::File, slices: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
     write::write_slices_at(file, slices, offset)
 }
 
 /// Writes `parts` consecutively, about [`Vfs::PIECE`] bytes per call, and starts writeback of each large piece.
 #[track_caller]
+#[doc(hidden)]
 pub fn write_parts_at<'p, V: Vfs>(
     file: &V::File,
     parts: impl IntoIterator<Item = &'p [u8]>,

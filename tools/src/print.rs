@@ -109,11 +109,12 @@ pub(crate) struct GroupView<'a> {
     vote: Option<VoteView<'a>>,
     recovering: bool,
     stale: bool,
+    diverged: bool,
     snapshot: Option<SnapshotPointer>,
 }
 
 impl<'a> GroupView<'a> {
-    pub(crate) fn new(group: GroupId, status: &'a GroupStatus, stale: bool) -> Self {
+    pub(crate) fn new(group: GroupId, status: &'a GroupStatus, stale: bool, diverged: bool) -> Self {
         let vote = |Vote { key, data }: &'a Vote| {
             let data = Data::new(data);
             VoteView { term: key.term.0, rank: key.rank, data }
@@ -131,6 +132,7 @@ impl<'a> GroupView<'a> {
             vote: status.vote.as_ref().map(vote),
             recovering: status.recovering,
             stale,
+            diverged,
             snapshot: status.snapshot,
         }
     }
@@ -155,7 +157,9 @@ impl<'a> GroupView<'a> {
             None if self.recovering => text.push_str(", RECOVERING: no vote until it has caught up"),
             None => text.push_str(", no vote"),
         }
-        if self.stale {
+        if self.diverged {
+            text.push_str(", DIVERGED: it has another history than its peers, and does not vote");
+        } else if self.stale {
             text.push_str(", STALE: no vote until it has caught up");
         }
         if let Some(snapshot) = &self.snapshot {

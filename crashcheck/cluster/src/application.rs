@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::sync::Arc;
+use std::time::Duration;
 
 use seawall::replica::Fault;
 use seawall::replica::supervised::{is_stale, raw};
@@ -25,6 +26,7 @@ pub(crate) struct Context {
     pub(crate) node: u64,
     pub(crate) disk: Disk,
     pub(crate) is_supervised: bool,
+    pub(crate) started_at: Duration,
 }
 
 impl Context {

@@ -1,6 +1,7 @@
 //! The shape of a cluster, and the habits of its application.
 
 use std::fmt;
+use std::time::Duration;
 
 use clap::ValueEnum;
 
@@ -127,6 +128,10 @@ pub enum Fork {
     RevertedFollower,
     /// It consists of the first voters of a group that has grown. They lose their volumes, and begin again.
     WipedFirstMembers,
+    /// Its machines are reverted to images from before the group has grown.
+    RevertedFirstMembers,
+    /// It is one voter that loses its volume, and starts with only itself on its list of members.
+    WrongList,
     /// It deletes the group, and creates another with the same id.
     ReusedGroupId,
 }
@@ -187,10 +192,16 @@ pub struct Config {
     pub may_lose_quorum: bool,
     /// Whether the scrub finds nothing until some time after the faults have ended, as in a large store.
     pub scrubs_late: bool,
+    /// Whether the seed shortens the lists and pauses of the stores and their supervisors.
+    pub shrinks_capacities: bool,
+    /// How long a node waits for absent peers after a cut write.
+    pub peer_wait: Duration,
     /// A further check at the end of the run.
     pub space_check: Option<SpaceCheck>,
     /// A check after that one.
     pub fork: Option<Fork>,
+    /// Whether no client writes during that fork.
+    pub is_fork_idle: bool,
     /// How nodes get their stores.
     pub launch: Launch,
     /// Whether the stores have guard files.
@@ -224,8 +235,11 @@ impl Config {
             catches_up_after_loss: true,
             may_lose_quorum: true,
             scrubs_late: false,
+            shrinks_capacities: false,
+            peer_wait: Duration::from_secs(30),
             space_check: None,
             fork: None,
+            is_fork_idle: false,
             launch: Launch::Operator,
             has_guards: false,
             snapshots: SnapshotSource::Stored,

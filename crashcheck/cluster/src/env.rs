@@ -27,7 +27,6 @@ pub(crate) struct Env {
     pub(crate) config: Config,
     pub(crate) network: Mutex<Network>,
     pub(crate) lost_tails: Mutex<Vec<LostTail>>,
-    pub(crate) has_had_media_fault: AtomicBool,
     histories: Mutex<BTreeMap<u64, History>>,
     rng: Mutex<Rng>,
     report: Mutex<Report>,
@@ -42,7 +41,6 @@ impl Env {
             config,
             network: Mutex::default(),
             lost_tails: Mutex::default(),
-            has_had_media_fault: false.into(),
             histories: Mutex::default(),
             report: Mutex::default(),
             began: OnceLock::new(),
@@ -105,8 +103,8 @@ impl Env {
 
     /// The same for a failure of one group. Raft guarantees nothing for it while a node has forgotten what it acknowledged, so the
     /// run passes if the model allows that one has.
-    pub(crate) fn fail_in(&self, group: u64, kind: Kind, text: impl Display) {
-        if lock(&self.lost_tails).iter().any(|tail| tail.excuses(group, kind)) {
+    pub(crate) fn fail_in(&self, group: u64, node: Option<u64>, kind: Kind, text: impl Display) {
+        if lock(&self.lost_tails).iter().any(|tail| tail.excuses(group, node, kind)) {
             self.excuse(Excuse::AboveWatermark, format_args!("{kind:?}: {text}"));
             self.end();
         } else {

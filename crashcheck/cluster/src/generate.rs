@@ -1,5 +1,7 @@
 //! Draws a plan from a seed. Each seed enables only some kinds of fault, so that those few meet often (swarm testing).
 
+use std::time::Duration;
+
 use fastrand::Rng;
 
 use crate::config::{
@@ -13,6 +15,8 @@ type Draw = fn(&mut Generator) -> Step;
 const RESTORE_DIGIT: u64 = 6;
 /// Those that end in this one keep a member away through many elections.
 const ABSENCE_DIGIT: u64 = 1;
+/// Those that end in this one have few faults, so that they reach a fork.
+const FORK_DIGIT: u64 = 9;
 /// Those that end in these digits run on a platform that copies and wipes volumes.
 const PLATFORM_DIGITS: [u64; 2] = [3, 8];
 
@@ -58,7 +62,10 @@ impl Plan {
             generator.add_absence(&mut steps);
         } else if PLATFORM_DIGITS.contains(&(seed % 10)) {
             generator.add_platform(&mut steps);
+        } else if seed % 10 == FORK_DIGIT {
+            generator.add_fork(&mut steps);
         }
+        generator.shrink_limits();
         Self { config: generator.config, steps }
     }
 
@@ -186,13 +193,7 @@ impl Generator {
 
     /// Inserts an image and later faults of the platform. Half of the plans get few other faults, so that peers witness more.
     fn add_platform(&mut self, steps: &mut Vec<Step>) {
-        self.config.launch = self.pick([Launch::NewIfEmpty, Launch::Auto, Launch::Auto]);
-        self.config.has_guards = self.config.launch == Launch::Auto && self.rng.bool();
-        self.config.fork = self.pick([None, Some(Fork::RevertedMajority), Some(Fork::ReusedGroupId)]);
-        self.config.space_check.take_if(|_| self.config.fork.is_some());
-        self.config.checks_peers = true;
-        self.config.may_lose_quorum = false;
-        self.config.nodes.iter_mut().for_each(|habits| habits.starts_unsupervised = false);
+        self.use_platform();
         if self.rng.bool() {
             steps.truncate(6);
         }
@@ -212,17 +213,57 @@ impl Generator {
                 steps.splice(..0, self.forget_a_write(Step::LoseDiskAndVouch, Step::Wait(8000)));
             }
         }
-        let is_openraft = self.config.framework != Framework::RaftRs;
+        if self.rng.u8(..3) > 0 {
+            self.choose_fork();
+        }
+    }
+
+    fn use_platform(&mut self) {
+        self.config.launch = self.pick([Launch::NewIfEmpty, Launch::Auto, Launch::Auto]);
+        self.config.has_guards = self.config.launch == Launch::Auto && self.rng.bool();
+        self.config.checks_peers = true;
+        self.config.may_lose_quorum = false;
+        self.config.nodes.iter_mut().for_each(|habits| habits.starts_unsupervised = false);
+    }
+
+    /// A fork needs one intact group, in which three or more nodes vote.
+    fn add_fork(&mut self, steps: &mut Vec<Step>) {
+        while self.config.nodes.len() < 3 {
+            self.config.nodes.push(draw_habits(&mut self.rng, false));
+        }
+        self.config.voters = self.config.nodes.len() as u64;
+        self.config.groups = 1;
+        steps.retain(|step| {
+            !matches!(step, Step::Damage(..) | Step::Split | Step::Change(..) | Step::Retire(_))
+        });
+        steps.truncate(10);
+        self.use_platform();
+        self.choose_fork();
+    }
+
+    fn choose_fork(&mut self) {
         let nodes = self.config.nodes.len() as u64;
-        self.config.fork = match (self.config.fork, self.rng.u8(..3)) {
-            (Some(Fork::RevertedMajority), 0) if is_openraft => Some(Fork::AfterElections),
-            (Some(Fork::RevertedMajority), 1) => Some(Fork::RevertedFollower),
-            (Some(Fork::ReusedGroupId), 1..) if nodes > 1 => {
+        let fork = match self.rng.u8(..8) {
+            0 if self.config.framework != Framework::RaftRs => Fork::AfterElections,
+            1 => Fork::RevertedFollower,
+            2 => Fork::ReusedGroupId,
+            3 => Fork::WrongList,
+            4..7 if nodes > 1 => {
                 self.config.voters = self.rng.u64(1..nodes);
-                Some(Fork::WipedFirstMembers)
+                self.pick([Fork::WipedFirstMembers, Fork::RevertedFirstMembers])
             }
-            (fork, _) => fork,
+            _ => Fork::RevertedMajority,
         };
+        self.config.fork = Some(fork);
+        self.config.is_fork_idle = fork != Fork::AfterElections && self.rng.u8(..3) == 0;
+        self.config.space_check = None;
+    }
+
+    fn shrink_limits(&mut self) {
+        if self.rng.bool() {
+            self.config.shrinks_capacities = true;
+            self.config.peer_wait = Duration::from_secs(self.pick([8, 15, 30]));
+        }
     }
 
     /// Lets the application cause a loss of state, or mistake it for a new group.

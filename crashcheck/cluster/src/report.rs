@@ -23,6 +23,8 @@ pub enum Kind {
     UnsafeRemoval,
     /// No injected fault explains an error, a supervisor's fault or a restart of Raft.
     Unexplained,
+    /// A node was stopped with `Fault::OtherHistory`, although there was no fork.
+    OtherHistory,
     /// A follower was sent a snapshot that it must discard.
     UselessSnapshot,
     /// The last copy of an acknowledged write disappeared between two faults.
@@ -80,6 +82,10 @@ pub enum Excuse {
     AboveWatermark,
     /// A node with an old or empty store has met only peers that had not seen its later state. The run ends.
     Unwitnessed,
+    /// A node has been away for more terms than the others keep for it, and is refused. The run ends.
+    TermForgotten,
+    /// A call failed, or Raft stopped, on a node that had just learnt that its store is old.
+    OldCopy,
     /// A damaged store refused to open, and the operator replaced it.
     RefusedStoreReplaced,
     /// A damaged store refused to open, and stays down because it may have the last copy.
@@ -128,6 +134,7 @@ pub enum Event {
     MachineCloned,
     HistoryForked,
     VolumesReturned,
+    IdleForkUndone,
     LeaderRestarted,
     Founded,
     BitFlipped,

@@ -5,6 +5,8 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
+use seawall::internals::shrink_capacities;
+
 use crate::config::Config;
 use crate::env::{Env, lock};
 use crate::logging::ProductLog;
@@ -58,6 +60,7 @@ pub fn run_script(
 
 fn simulate(env: &Arc<Env>, script: impl AsyncFnOnce(&mut World)) {
     report_panics_to(env);
+    shrink_capacities(env.config.shrinks_capacities.then_some(env.config.seed));
     let for_workers = env.clone();
     let mut builder = tokio::runtime::Builder::new_current_thread();
     builder.enable_time().start_paused(true).on_thread_start(move || report_panics_to(&for_workers));

@@ -126,6 +126,10 @@ impl World {
         self.leaders(group).into_iter().max_by_key(term).map(|process| process.context.node)
     }
 
+    fn leader_term(&self, group: u64) -> u64 {
+        self.leaders(group).iter().filter_map(|it| it.application.view(group)?.leads).max().unwrap_or(0)
+    }
+
     /// The highest index of a group that any node has applied.
     #[must_use]
     pub fn acknowledged(&self, group: u64) -> u64 {

@@ -16,10 +16,12 @@ fn assert_passed(report: &Report, replay: &str) {
 }
 
 fn check_seeds(framework: Framework, count: u64) {
-    for seed in 0..count {
-        let plan = Plan::draw(framework, seed);
-        assert_passed(&run(&plan, false), &format!("replay: {}", plan.replay_command()));
-    }
+    (0..count).for_each(|seed| assert_seed_passes(framework, seed));
+}
+
+fn assert_seed_passes(framework: Framework, seed: u64) {
+    let plan = Plan::draw(framework, seed);
+    assert_passed(&run(&plan, false), &format!("replay: {}", plan.replay_command()));
 }
 
 #[test]
@@ -84,6 +86,21 @@ fn two_replacements_do_not_vouch_for_each_other() {
 #[test]
 fn a_restored_state_that_is_ahead_of_its_log_repairs_corrupt_snapshots() {
     check_seed(4_103_126, Event::BackupRestored, 1);
+}
+
+#[test]
+fn the_end_of_a_term_is_recorded_although_the_next_leader_compacts_at_once() {
+    check_seed(15_000_259, Event::IdleForkUndone, 1);
+}
+
+#[test]
+fn a_cluster_is_founded_from_a_store_whose_log_manifest_was_trimmed() {
+    assert_seed_passes(Framework::Openraft010, 30_002_638);
+}
+
+#[test]
+fn a_leader_of_openraft_0_9_that_has_undone_its_own_promotion_need_not_campaign() {
+    assert_seed_passes(Framework::Openraft09, 31_001_828);
 }
 
 /// Flips a bit in a committed entry on these nodes of three, while all are down.

@@ -1,4 +1,4 @@
-"""Finds truncated entries that reappear because their replacements are missing, as in "Stale entries" in format.md."""
+"""Finds truncated entries that reappear because their replacements are missing, as in "Superseded entries" in format.md."""
 
 from collections.abc import Iterator
 from itertools import groupby

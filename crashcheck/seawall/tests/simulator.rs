@@ -48,8 +48,8 @@ fn each_known_failure_has_a_life_that_still_fails() {
 }
 
 #[test]
-fn the_fault_model_has_each_excuse_and_known_failure() {
-    let page = include_str!("../../../docs/design/fault-model.md");
+fn the_testing_page_has_each_excuse_and_known_failure() {
+    let page = include_str!("../../../docs/design/testing.md");
     let names =
         Excuse::VARIANTS.iter().map(Excuse::to_string).chain(KNOWN.iter().map(|known| known.name.into()));
     let missing: Vec<_> = names.filter(|name| !page.contains(&format!("`{name}`"))).collect();

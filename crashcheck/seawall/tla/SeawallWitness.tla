@@ -13,6 +13,7 @@ EXTENDS Integers, FiniteSets, Sequences
 CONSTANTS Nodes, First,  \* all members, and the first voters
           Window,        \* how many of the newest entries a summary describes
           HasRoom,       \* whether it also has those back to the member that lags most
+          Blanks,        \* the entries that only begin a term
           MaxEntries, MaxFaults, Bug
 
 VARIABLES
@@ -22,7 +23,7 @@ VARIABLES
   served,   \* the nodes that have committed since they started
   entries, faults,
   shown,    \* the nodes that have met a witness of a later state, and have not caught up
-  outcome   \* "spliced" or "outvoted by old copies"
+  outcome   \* "spliced", "write dropped" or "outvoted by old copies"
 
 vars == <<disk, image, met, served, entries, faults, shown, outcome>>
 
@@ -46,9 +47,18 @@ Compare(a, b) ==
        [] OTHER -> IF ~Remembers(Ahead(a, b), Len(short)) THEN "unknown"
                    ELSE IF IsPrefix(short, long) THEN "same" ELSE "different"
 
+\* Summary::is_copy_without_quorum
+HadNoQuorum(n, peer) == disk[n].voters = disk[peer].voters \/ Bug = "OldVotersAdmitted"
+
 Admits(a, b) ==
   \/ Compare(a, b) = "same"
-  \/ Compare(a, b) = "unknown" /\ (disk[Behind(a, b)].gate = "stale" \/ Bug = "UnknownAdmits")
+  \/ Compare(a, b) = "unknown" /\ Bug = "UnknownAdmits"
+  \/ Compare(a, b) = "unknown" /\ disk[Behind(a, b)].gate = "stale" /\ HadNoQuorum(Behind(a, b), Ahead(a, b))
+
+Writes(n) == {disk[n].log[i] : i \in DOMAIN disk[n].log} \ Blanks
+
+\* Supervised::can_retract
+CanRetract(n, w) == Writes(n) \subseteq Writes(w) \/ Bug = "WritesRetracted"
 
 Accuses(w, n) == ~IsPrefix(disk[w].seen[n], disk[n].log)
 
@@ -56,7 +66,8 @@ Accuses(w, n) == ~IsPrefix(disk[w].seen[n], disk[n].log)
 Heard(n, w) ==
   LET isIgnored == (Bug = "HistoriesFirst" /\ ~Admits(n, w)) \/ (Bug = "SilenceVouches" /\ n \in served)
   IN IF ~Accuses(w, n) \/ isIgnored \/ disk[n].gate \in {"forked", "outvoted"} THEN disk[n].gate
-     ELSE IF Compare(n, w) = "different" THEN "forked" ELSE "stale"
+     ELSE IF Compare(n, w) = "different" THEN (IF CanRetract(n, w) THEN "retracted" ELSE "forked")
+     ELSE IF disk[n].gate = "retracted" THEN "retracted" ELSE "stale"
 
 Init ==
   /\ disk = [n \in Nodes |-> Empty] /\ image = disk
@@ -88,13 +99,16 @@ Commit(leader) == \E S \in SUBSET Nodes : \E voters \in {disk[leader].voters} \c
   /\ outcome' = IF \E n \in S : ~IsPrefix(disk[n].log, disk[leader].log) THEN "spliced" ELSE outcome
   /\ UNCHANGED <<image, met, faults, shown>>
 
-\* A quorum of the others commits its token.
+\* A quorum of the others commits its token. A retracted log is replaced by their snapshot.
 CatchUp(n) == \E leader \in Nodes \ {n} : \E S \in SUBSET (Nodes \ {n}) :
-  /\ disk[n].gate = "stale" /\ leader \in S /\ IsQuorum(S, leader) /\ Follows(n, leader)
+  /\ leader \in S /\ IsQuorum(S, leader)
+  /\ \/ disk[n].gate = "stale" /\ Follows(n, leader)
+     \/ disk[n].gate = "retracted" /\ {n, leader} \in met /\ Accuses(leader, n)
   /\ \A p \in S : disk[p].gate = "open" /\ Follows(p, leader) /\ disk[p].log = disk[leader].log
   /\ disk' = Stored(S \cup {n}, disk[leader].log, disk[leader].voters)
   /\ shown' = shown \ {n}
-  /\ UNCHANGED <<image, met, served, entries, faults, outcome>>
+  /\ outcome' = IF Writes(n) \subseteq Writes(leader) THEN outcome ELSE "write dropped"
+  /\ UNCHANGED <<image, met, served, entries, faults>>
 
 \* GroupCore::review
 Outvote(n) ==
@@ -131,6 +145,9 @@ P48Witness == \A n \in shown : disk[n].gate # "open"
 
 \* No node continues its committed log with another history's.
 P48NoSplice == outcome # "spliced"
+
+\* A catch-up drops no write from the log that it replaces.
+P48Kept == outcome # "write dropped"
 
 \* The refusals of nodes that a witness accuses do not stop that witness.
 P48Intact == outcome # "outvoted by old copies"

@@ -120,11 +120,12 @@ def witness(name: str, **changed: str) -> Instance:
         "First": "{1, 2, 3}",
         "Window": "1",
         "HasRoom": "TRUE",
+        "Blanks": "{}",
         "MaxEntries": "4",
         "MaxFaults": "1",
         "Bug": '"none"',
     }
-    return Instance(name, "SeawallWitness", "P48Witness P48NoSplice P48Intact P48Away", {**constants, **changed})
+    return Instance(name, "SeawallWitness", "P48Witness P48NoSplice P48Kept P48Intact P48Away", {**constants, **changed})
 
 
 def rejoin(name: str, **changed: str) -> Instance:
@@ -175,6 +176,8 @@ GATE = [
     stores("stale stores, two peers"),
     witness("witnesses, a reverted majority", MaxEntries="3", MaxFaults="2"),
     witness("witnesses, a group that grows", First="{1}"),
+    witness("witnesses, a sole voter that takes no write", First="{1}", Blanks="{3}"),
+    witness("witnesses, a sole voter and a long absence", First="{1}", MaxEntries="5"),
     witness("witnesses, no room for old terms", HasRoom="FALSE", MaxEntries="5"),
     rejoin("stale nodes, a voter is added", First="{1, 2}", Candidacies="{11, 23, 32}", Fragile="{1, 2, 3}"),
     rejoin("stale nodes, a voter is removed", Later="{1, 3}"),
@@ -380,6 +383,8 @@ BUGS = [
     witness_bug("UnknownAdmits", "P48NoSplice", "histories that cannot be compared agree", HasRoom="FALSE", MaxEntries="5"),
     witness_bug("OnlyNewestKept", "P48Away", "a member that was merely away has no proof"),
     witness_bug("HistoriesFirst", "P48Witness P48Intact", "the mark of a peer with another history is ignored"),
+    witness_bug("WritesRetracted", "P48Kept", "an old copy gives up a log that has a write", First="{1}"),
+    witness_bug("OldVotersAdmitted", "P48Kept", "a sole voter catches up without a proof", First="{1}", MaxEntries="5"),
     witness_bug("HeadCount", "P48Intact", "two old copies stop their witness", MaxEntries="3", MaxFaults="2"),
     witness_bug("SilenceVouches", "P48Witness", "a node that has gone on without its witness does not yield"),
     rejoin_bug("StaleVotes", "a stale node votes"),

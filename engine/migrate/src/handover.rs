@@ -21,7 +21,7 @@ use lock::{Lock, check_unlocked};
 use marker::{Content, Marker, Role};
 
 /// The suffix of the path where the copy is built.
-const STAGING: &str = "migrating";
+const STAGING: &str = Staging::EXTENSION;
 /// The suffix of the path that holds the source from step 3 on.
 const RETIRED: &str = "retired";
 /// The suffix of the path where a marker is built.
@@ -63,7 +63,8 @@ pub struct Handover {
     target_locks: Option<Vec<Lock>>,
     /// Whether the source is known to be current, so that the copy may be deleted.
     owns_staging: bool,
-    _unguarded: Staging,
+    /// Tells the engine which opens belong to the migration, during step 1.
+    marks: Option<Staging>,
     _locks: Vec<Lock>,
 }
 
@@ -154,6 +155,8 @@ impl Handover {
         // Find out now, and not after the source is retired.
         exchange::check_supported(&self.source)?;
         exchange::check_supported(&self.target)?;
+        let marks = Staging::new(self.source(), self.staging(), self.extends_target());
+        self.marks = Some(marks.map_err(Error::of_target("prepare"))?);
         Ok(Some(self))
     }
 
@@ -246,12 +249,10 @@ impl Handover {
         // Another migration may have been killed since the first look.
         exchange::finish_interrupted(&source)?;
         exchange::finish_interrupted(&target)?;
-        let extends_store = is_seawall(&target) || is_seawall(&displaced);
-        let _unguarded = Staging::new(simplified(&source), simplified(&staging), extends_store);
         Ok(Self {
             source,
             target,
-            _unguarded,
+            marks: None,
             staging,
             retired,
             displaced,
@@ -329,6 +330,7 @@ impl Handover {
 
     /// Step 2. It also creates the source's marker, so that the remaining steps need no free space.
     fn reserve(&mut self) -> Result<()> {
+        self.marks = None;
         if Content::of(&self.staging)? != Content::Store {
             return Err(Error::path(&self.staging, "no store was created there"));
         }

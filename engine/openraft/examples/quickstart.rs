@@ -1,6 +1,5 @@
 //! The manual's example: three nodes of openraft 0.10 with string ids write, are killed, restart and read. Then one
-//! loses a sector and another its disk. Each node creates its `Raft` once and keeps it. Every line that concerns storage is
-//! marked.
+//! loses a sector and another its disk. Every line that concerns storage is marked.
 //!
 //! `cargo run -p seawall-openraft --features v0_10 --example quickstart`
 
@@ -22,11 +21,11 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf};
 use openraft::{BasicNode, Config, EntryPayload, RaftSnapshotBuilder};
 use openraft_0_10 as openraft; // Remove this line in your own project.
-use seawall_openraft::{Intent, Node, Supervisor, v0_10}; // storage
+use seawall_openraft::{Machine, Supervisor, v0_10}; // storage
 
 openraft::declare_raft_types!(Types: D = String, R = (), NodeId = String);
 
-type Raft = openraft::Raft<Types, Machine>;
+type Raft = openraft::Raft<Types, Machine<Lines>>; // storage
 type Meta = SnapshotMetaOf<Types>;
 type Snapshot = SnapshotOf<Types, Vec<u8>>;
 
@@ -35,32 +34,24 @@ const NODES: [&str; 3] = ["amber", "birch", "cedar"];
 /// Starts a node. Its supervisor first repairs the store if necessary, for which the peers must be able to reach it.
 async fn start(dir: &Path, id: &'static str, network: &Network) -> Result<Member> {
     let members = BTreeMap::from(NODES.map(|id| (id.to_owned(), BasicNode::default())));
-    let (store, _report) = Node::start_supervised(dir.join(id), Intent::Auto, 1, id)?; // storage
-    let log = v0_10::Log::open(&store, 1)?; // storage
-    let machine = Machine { snapshots: v0_10::Snapshots::open(&store, 1)?, state: Arc::default() }; // storage
-    let supervisor = log.supervisor(id.to_owned(), |token| token).with_seeds(members.clone()); // storage
+    let builder = v0_10::Builder::new(dir.join(id), 1, id.to_owned()); // storage
+    let supervisor = builder.first_members(members).supervise(|token| token)?; // storage
     network.supervisors.lock().unwrap().insert(id.to_owned(), supervisor.clone()); // storage
     let peers = network.clone(); // storage
     let call = move |target, _, request| Network { target, ..peers.clone() }.call(request); // storage
-    supervisor.prepare(&call).await?; // storage
 
     let config = Config { election_timeout_min: 500, election_timeout_max: 1000, ..Config::default() };
-    let raft =
-        Raft::new(id.to_owned(), config.validate()?.into(), network.clone(), log.clone(), machine.clone())
-            .await?;
-    if !supervisor.status().has_found_cluster && !raft.is_initialized().await? {
-        raft.initialize(members).await?;
-    }
+    let machine = Lines::default();
+    let (raft, ended) = supervisor.start(config.validate()?, network.clone(), machine.clone(), call).await?; // storage
+    tokio::spawn(ended.inspect_err(move |e| eprintln!("{id} has stopped: {e}"))); // storage
     network.rafts.lock().unwrap().insert(id.to_owned(), raft.clone());
-    let watching = supervisor.watch(raft.clone(), call); // storage
-    tokio::spawn(watching.inspect_err(move |e| eprintln!("{id} has stopped: {e}"))); // storage
-    Ok(Member { raft, log, machine })
+    Ok(Member { raft, log: supervisor.log(), machine })
 }
 
 struct Member {
     raft: Raft,
     log: v0_10::Log<Types>, // storage
-    machine: Machine,
+    machine: Lines,
 }
 
 async fn pause() {
@@ -120,25 +111,23 @@ async fn main() -> Result<()> {
     }
 }
 
-/// A list of lines in memory. At a restart, openraft installs the stored snapshot and applies the rest of the log.
-#[derive(Clone)]
-struct Machine {
-    snapshots: v0_10::Snapshots<Types>, // storage
+/// A list of lines in memory. It makes no storage call: the adapter stores its snapshots, and installs the last one at a restart.
+#[derive(Clone, Default)]
+struct Lines {
     state: Arc<Mutex<(Meta, Vec<String>)>>,
 }
 
-impl RaftSnapshotBuilder<Types> for Machine {
+impl RaftSnapshotBuilder<Types> for Lines {
     type SnapshotData = Vec<u8>;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let (meta, lines) = self.state.lock().unwrap().clone();
         let snapshot = serde_json::to_vec(&lines)?;
-        self.snapshots.save(&meta, &snapshot)?; // storage
         Ok(Snapshot { meta, snapshot })
     }
 }
 
-impl RaftStateMachine<Types> for Machine {
+impl RaftStateMachine<Types> for Lines {
     type SnapshotData = Vec<u8>;
     type SnapshotBuilder = Self;
 
@@ -173,14 +162,12 @@ impl RaftStateMachine<Types> for Machine {
     }
 
     async fn install_snapshot(&mut self, meta: &Meta, snapshot: Vec<u8>) -> io::Result<()> {
-        self.snapshots.save(meta, &snapshot)?; // storage
         *self.state.lock().unwrap() = (meta.clone(), serde_json::from_slice(&snapshot)?);
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        let stored = self.snapshots.load_or_rebuild(self.clone().build_snapshot()).await?; // storage
-        Ok(stored.map(|(meta, snapshot)| Snapshot { meta, snapshot }))
+        Ok(None) // The adapter answers with the stored snapshot.
     }
 }
 

@@ -1,5 +1,5 @@
 //! The quickstart for openraft 0.9: three nodes write, are killed, restart and read. Then one loses a sector and another its
-//! disk. Each node creates its `Raft` once and keeps it. Every line that concerns storage is marked.
+//! disk. Every line that concerns storage is marked.
 //!
 //! `cargo run -p seawall-openraft --example quickstart_0_9`
 
@@ -20,7 +20,7 @@ use openraft::raft::*;
 use openraft::storage::RaftStateMachine;
 use openraft::{BasicNode, Config, Entry, EntryPayload, LogId, RaftSnapshotBuilder, StorageIOError};
 use openraft_0_9 as openraft; // Remove this line in your own project.
-use seawall_openraft::{Intent, Node, Supervisor, v0_9}; // storage
+use seawall_openraft::{Supervisor, v0_9}; // storage
 
 openraft::declare_raft_types!(Types: D = String, R = ());
 
@@ -36,31 +36,24 @@ const NODES: [u64; 3] = [1, 2, 3];
 /// Starts a node. Its supervisor first repairs the store if necessary, for which the peers must be able to reach it.
 async fn start(dir: &Path, id: u64, network: &Network) -> Result<Member> {
     let members = BTreeMap::from(NODES.map(|id| (id, BasicNode::default())));
-    let (store, _report) = Node::start_supervised(dir.join(format!("node-{id}")), Intent::Auto, 1, &id)?; // storage
-    let log = v0_9::Log::open(&store, 1)?; // storage
-    let supervisor = log.supervisor(id, |token| token).with_seeds(members.clone()); // storage
+    let builder = v0_9::Builder::new(dir.join(format!("node-{id}")), 1, id); // storage
+    let supervisor = builder.first_members(members).supervise(|token| token)?; // storage
     network.supervisors.lock().unwrap().insert(id, supervisor.clone()); // storage
     let peers = network.clone(); // storage
     let call = move |target, _, request| Network { target, ..peers.clone() }.call(request); // storage
-    supervisor.prepare(&call).await?; // storage
 
-    let machine = Machine::load(v0_9::Snapshots::open(&store, 1)?)?; // storage
     let config = Config { election_timeout_min: 500, election_timeout_max: 1000, ..Config::default() };
-    let raft =
-        Raft::new(id, config.validate()?.into(), network.clone(), log.clone(), machine.clone()).await?;
-    if !supervisor.status().has_found_cluster && !raft.is_initialized().await? {
-        raft.initialize(members).await?;
-    }
+    let machine = Lines::default();
+    let (raft, ended) = supervisor.start(config.validate()?, network.clone(), machine.clone(), call).await?; // storage
+    tokio::spawn(ended.inspect_err(move |e| eprintln!("node {id} has stopped: {e}"))); // storage
     network.rafts.lock().unwrap().insert(id, raft.clone());
-    let watching = supervisor.watch(raft.clone(), call); // storage
-    tokio::spawn(watching.inspect_err(move |e| eprintln!("node {id} has stopped: {e}"))); // storage
-    Ok(Member { raft, log, machine })
+    Ok(Member { raft, log: supervisor.log(), machine })
 }
 
 struct Member {
     raft: Raft,
     log: v0_9::Log<Types>, // storage
-    machine: Machine,
+    machine: Lines,
 }
 
 async fn pause() {
@@ -120,41 +113,22 @@ async fn main() -> Result<()> {
     }
 }
 
-/// A list of lines in memory. At a restart it loads the stored snapshot, and openraft applies the rest of the log.
-#[derive(Clone)]
-struct Machine {
-    snapshots: v0_9::Snapshots<Types>, // storage
+/// A list of lines in memory. It makes no storage call: the adapter stores its snapshots, and installs the last one at a restart.
+#[derive(Clone, Default)]
+struct Lines {
     state: Arc<Mutex<(Meta, Vec<String>)>>,
 }
 
-impl Machine {
-    fn load(snapshots: v0_9::Snapshots<Types>) -> Stored<Self> {
-        let stored = snapshots.load()?; // storage
-        let machine = Self { snapshots, state: Arc::default() };
-        if let Some((meta, data)) = stored {
-            machine.replace(meta, &data)?;
-        }
-        Ok(machine)
-    }
-
-    fn replace(&self, meta: Meta, data: &[u8]) -> Stored<()> {
-        let lines = serde_json::from_slice(data).map_err(|e| StorageIOError::read_snapshot(None, &e))?;
-        *self.state.lock().unwrap() = (meta, lines);
-        Ok(())
-    }
-}
-
-impl RaftSnapshotBuilder<Types> for Machine {
+impl RaftSnapshotBuilder<Types> for Lines {
     async fn build_snapshot(&mut self) -> Stored<Snapshot> {
         let (mut meta, lines) = self.state.lock().unwrap().clone();
         meta.snapshot_id = format!("{:?}", meta.last_log_id);
         let data = serde_json::to_vec(&lines).map_err(|e| StorageIOError::write_snapshot(None, &e))?;
-        self.snapshots.save(&meta, &data)?; // storage
         Ok(Snapshot { meta, snapshot: Box::new(Cursor::new(data)) })
     }
 }
 
-impl RaftStateMachine<Types> for Machine {
+impl RaftStateMachine<Types> for Lines {
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> Stored<(Option<LogId<u64>>, Members)> {
@@ -188,13 +162,13 @@ impl RaftStateMachine<Types> for Machine {
     }
 
     async fn install_snapshot(&mut self, meta: &Meta, data: Box<Cursor<Vec<u8>>>) -> Stored<()> {
-        self.snapshots.save(meta, data.get_ref())?; // storage
-        self.replace(meta.clone(), data.get_ref())
+        let lines = serde_json::from_reader(data).map_err(|e| StorageIOError::read_snapshot(None, &e))?;
+        *self.state.lock().unwrap() = (meta.clone(), lines);
+        Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Stored<Option<Snapshot>> {
-        let stored = self.snapshots.load_or_rebuild(self.clone().build_snapshot()).await?; // storage
-        Ok(stored.map(|(meta, data)| Snapshot { meta, snapshot: Box::new(Cursor::new(data)) }))
+        Ok(None) // The adapter answers with the stored snapshot.
     }
 }
 

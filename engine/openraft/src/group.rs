@@ -39,7 +39,7 @@ use leader::LeaderRecorder;
 pub use node_ids::node_number;
 pub(crate) use node_ids::{NodeIds, encode_id};
 pub(crate) use probes::Probe;
-pub(crate) use snapshot::MIN_SNAPSHOT_SPACE;
+pub(crate) use snapshot::{MIN_SNAPSHOT_SPACE, SPACE_POLL_INTERVAL};
 use vote::{Ballot, Leadership};
 use watch::Watch;
 pub(crate) use write::durable;

@@ -1,9 +1,18 @@
 //! A [`seawall`] store as the log storage of openraft. Module `v0_10` is for openraft 0.10 (feature `v0_10`), and module
 //! `v0_9` for openraft 0.9 (feature `v0_9`, on by default).
 //!
-//! All Raft groups of a process share one store and its fsyncs. Call [`Node::start_supervised`] at each start. Then open a `Log` for
-//! each group, and `Snapshots` for its state machine, and let the log's [`Supervisor`] start Raft. Call `Log::check_command`
-//! before each proposal. The adapter needs a tokio runtime with timers.
+//! Start with that module's `Builder`. It opens the store, and wraps the state machine and the network, so that snapshots are
+//! stored and peers are checked without a call of the application. The adapter needs a tokio runtime with timers.
+//!
+//! | For | Call |
+//! | --- | --- |
+//! | The store alone | `Builder::new(dir, cluster, id).intent(intent).open(machine)`, and pass both results to `Raft::new` |
+//! | A store that is repaired from its peers | `Builder::new(dir, cluster, id).first_members(members).supervise(command)`. Answer one RPC with [`Supervisor::serve`], and let its `start` start Raft |
+//! | Many groups, compression or a mirror | [`Node::start_from`], and `Builder::in_store` for each group |
+//!
+//! Call `Log::check_command` before each proposal. `docs/guide/openraft.md` in the repository has the whole program.
+//!
+//! # What openraft can rely on
 //!
 //! | openraft requires | the adapter |
 //! | --- | --- |
@@ -20,8 +29,8 @@
 //! | a node that lost its store does not vote | returns [`Error::Recovering`] until it has caught up |
 //!
 //! openraft stops a group at its first storage error. The adapter therefore retries a lack of file descriptors for
-//! 30 s, and an append on a full disk for 3 s. With 0.10 the source of an error is the [`seawall::Error`]; 0.9 keeps
-//! only its text. The supervisor repairs the store and starts the group again.
+//! 30 s, and an append on a full disk for 3 s, or without a limit in a Raft that a supervisor's `start` has started. With 0.10
+//! the source of an error is the [`seawall::Error`]; 0.9 keeps only its text.
 #![deny(missing_docs)]
 #![cfg_attr(
     not(any(feature = "v0_9", feature = "v0_10")),
@@ -30,6 +39,7 @@
 
 mod blocking;
 mod codec;
+mod door;
 mod entries;
 mod found;
 mod group;
@@ -62,6 +72,7 @@ use seawall::{CreateOptions, Engine, Error, Feature, Identity, Options, Recovery
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub use door::machine::Machine;
 pub use entries::Codec;
 pub use group::node_number;
 pub use own_snapshots::OwnSnapshots;
@@ -93,6 +104,7 @@ impl Node {
     ///
     /// # Errors
     /// As [`Engine::create`].
+    #[doc(hidden)]
     pub fn create(dir: impl AsRef<Path>, create: &CreateOptions) -> Result<Identity> {
         Engine::builder().feature(Feature::ExactPayloads).create(dir, create)
     }
@@ -102,6 +114,7 @@ impl Node {
     /// # Errors
     /// [`Error::WrongIdentity`] if it is the store of another node, [`Error::NotAStore`] if there is none;
     /// and as [`Engine::open`].
+    #[doc(hidden)]
     pub fn open(
         dir: impl AsRef<Path>,
         cluster: u64,
@@ -118,6 +131,7 @@ impl<V: Vfs> Node<V> {
     ///
     /// # Errors
     /// As [`Node::open`].
+    #[doc(hidden)]
     pub fn open_in(vfs: V, cluster: u64, node: u64, options: Options) -> Result<(Self, RecoveryReport)> {
         let options = Options { expect: Some((cluster, node)), ..options };
         let (engine, report) = Engine::open_in(vfs, options)?;
@@ -134,12 +148,14 @@ impl<V: Vfs> Node<V> {
     /// - [`io::ErrorKind::InvalidInput`] if the command is too large for an entry or would not be read back equal.
     /// - [`io::ErrorKind::StorageFull`] while the store [is low on space](Node::is_low_on_space), or has too little
     ///   for a command of this size.
+    #[doc(hidden)]
     pub fn check_command<D: Serialize + DeserializeOwned>(&self, command: &D) -> io::Result<()> {
         check_room(&self.engine, codec::check_command(&self.engine, command)?)
     }
 
     /// Whether the disk is nearly full. This turns true before appends are refused, and is cheap to call. While it is
     /// true, trigger a snapshot and purge the log, on followers too.
+    #[doc(hidden)]
     #[must_use]
     pub fn is_low_on_space(&self) -> bool {
         self.engine.is_low_on_space()

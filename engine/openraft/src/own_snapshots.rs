@@ -12,7 +12,7 @@ use seawall::{Error, Index};
 use crate::entries::Types;
 use crate::group::{Group, Id, io_error};
 
-/// Access to the snapshots of a state machine that does not use `Snapshots`. `M` is openraft's `SnapshotMeta`. Both methods
+/// Access to the snapshots of a state machine that stores them itself. `M` is openraft's `SnapshotMeta`. Both methods
 /// are called on a thread that may block.
 pub trait OwnSnapshots<M>: Send + Sync + 'static {
     /// The newest durable snapshot, if there is one. The content may not be read.

@@ -2,6 +2,7 @@
 
 mod chunks;
 mod ranges;
+mod remote;
 mod repair;
 
 use std::fmt::Display;
@@ -19,7 +20,7 @@ use crate::group::{Group, Id, io_error};
 use crate::shipment::Purpose;
 use crate::transfer::if_any;
 use crate::transport::{Pull, Scope, Transport, pack, unpack};
-pub(crate) use repair::Encodings;
+pub(crate) use remote::Remote;
 
 /// How often, and at what interval, a peer is asked for an entry that it does not yet know to be committed.
 const POLLS: u32 = 500;

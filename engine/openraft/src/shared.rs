@@ -26,12 +26,13 @@ macro_rules! define_log {
         }
 
         impl<C: $Config, V: Vfs> Log<C, V> {
-            /// Opens the log of a group with the default codec, and creates it if it is new.
+            /// Opens the log of a group with the default codec, and creates it if it is new. A migration and a founding need
+            /// this, whereas a node uses the [`Builder`].
             ///
             /// # Errors
             /// - [`seawall::Error::WrongEncoding`] if it was written with another codec or kind of node id. Nothing is changed.
             /// - [`seawall::Error::GroupInUse`] while another `Log` of the group or one of its readers exists.
-            /// - [`seawall::Error::InvalidOption`] if `group` is 2^63 or more, or [`Node::start`] was given an id of another
+            /// - [`seawall::Error::InvalidOption`] if `group` is 2^63 or more, or the store was opened with an id of another
             ///   type than `NodeId`.
             /// - Any error of a write.
             pub fn open(node: &Node<V>, group: u64) -> seawall::Result<Self> {
@@ -53,12 +54,23 @@ macro_rules! define_log {
                 })
             }
 
+            /// The store that holds this log, for its status and to close it.
+            #[must_use]
+            pub fn store(&self) -> Node<V> {
+                Node { engine: self.group.engine.clone(), id: self.group.node_ids.own.clone() }
+            }
+
             /// The application's own records, which can be written atomically with this log.
             #[must_use]
             pub fn records(&self) -> Records<V> {
                 Records(self.group.clone())
             }
+        }
 
+        /// # Manual recovery
+        ///
+        /// A [`Supervisor`](crate::Supervisor) does all this by itself.
+        impl<C: $Config, V: Vfs> Log<C, V> {
             /// Lets a replacement catch up with a peer, which answers with [`Log::serve`]. For any other store it returns at once,
             /// so call it at every start. It may store the peer's snapshot, so load the state machine only afterwards.
             ///
@@ -98,6 +110,7 @@ macro_rules! define_log {
             ///
             /// # Errors
             /// As [`seawall::Engine::rejoin_token`].
+            #[doc(hidden)]
             pub fn rejoin_token(&self) -> seawall::Result<Option<String>> {
                 self.group.engine.rejoin_token(self.group.id)
             }
@@ -107,19 +120,21 @@ macro_rules! define_log {
             ///
             /// # Errors
             /// As [`seawall::Engine::catch_up`].
+            #[doc(hidden)]
             pub fn catch_up(&self, committed: &[C::Entry]) -> fallible![()] {
                 let entries = self.group.encode_committed::<Of<C>>(committed);
                 entries.and_then(|entries| self.group.catch_up_durably(entries)).map_err(write_failed)
             }
 
             /// The corruption that has been found in the group's log or snapshot. The group refuses votes and entries until
-            /// this is empty. The indexes are the engine's: [`Log::lost_entries`] has openraft's.
+            /// this is empty. The indexes are the engine's, which are one higher than openraft's.
             #[must_use]
             pub fn lost(&self) -> Vec<Lost> {
                 self.group.lost()
             }
 
             /// The indexes of the corrupt entries. Fetch them from a peer and pass them to [`Log::repair_all`].
+            #[doc(hidden)]
             #[must_use]
             pub fn lost_entries(&self) -> Vec<Range<u64>> {
                 self.group.lost_entries()
@@ -130,6 +145,7 @@ macro_rules! define_log {
             /// # Errors
             /// If the copy does not match the stored checksum, or the write fails. An entry that is not always encoded to
             /// the same bytes, such as one with a `HashMap`, may never match: [`Log::repair_from`] then uses a snapshot.
+            #[doc(hidden)]
             pub fn repair(&self, entry: &C::Entry) -> fallible![bool] {
                 self.repair_entries(std::slice::from_ref(entry)).map_err(write_failed)
             }
@@ -138,6 +154,7 @@ macro_rules! define_log {
             ///
             /// # Errors
             /// As [`Log::repair`]. The entries before the one that failed are repaired.
+            #[doc(hidden)]
             pub fn repair_all(&self, entries: &[C::Entry]) -> fallible![()] {
                 self.repair_entries(entries).map(drop).map_err(write_failed)
             }
@@ -169,7 +186,7 @@ macro_rules! define_snapshots {
         /// A snapshot's metadata and content.
         type Stored<C> = (Meta<C>, Vec<u8>);
 
-        /// Stores the newest snapshot of one group's state machine.
+        /// The stored snapshot of a state machine that streams its snapshots, and whose snapshot data is a [`Parcel`](crate::Parcel).
         #[derive(Clone)]
         pub struct Snapshots<C, V: Vfs = OsVfs> {
             group: Arc<Group<V>>,
@@ -193,6 +210,7 @@ macro_rules! define_snapshots {
             ///
             /// # Errors
             /// If the write fails. A lack of file descriptors is retried first.
+            #[doc(hidden)]
             pub fn save(&self, meta: &Meta<C>, content: &[u8]) -> fallible![bool] {
                 self.store(meta, |last, header| self.group.save_or_keep(last, header, content))
             }
@@ -203,8 +221,10 @@ macro_rules! define_snapshots {
                 Transfer::new(&self.group, decode_meta)
             }
 
-            /// Like [`Snapshots::save`], but streams what `write` writes. The log accepts entries meanwhile. If a supervised
-            /// store is corrupt or has less than 256 MiB free, a snapshot of up to 128 MiB is also copied to memory.
+            /// Stores what `write` writes, in place of an older or a corrupt snapshot. Blocks until it is durable, and the log accepts
+            /// entries meanwhile. Returns `false`, and changes nothing, if a newer one is stored.
+            ///
+            /// If a supervised store is corrupt or has less than 256 MiB free, a snapshot of up to 128 MiB is also copied to memory.
             ///
             /// # Errors
             /// If `write` or the store fails. `write` can run only once, so the caller must retry a lack of file descriptors.
@@ -230,6 +250,7 @@ macro_rules! define_snapshots {
             ///
             /// # Errors
             /// If the read fails or the snapshot is corrupt. An older snapshot is never returned in its place.
+            #[doc(hidden)]
             pub fn load(&self) -> fallible![Option<Stored<C>>] {
                 let Some((meta, content)) = self.group.load_snapshot().map_err(load_failed)? else {
                     return Ok(None);
@@ -243,6 +264,7 @@ macro_rules! define_snapshots {
             ///
             /// # Errors
             /// As [`Snapshots::load`], unless the snapshot could be replaced.
+            #[doc(hidden)]
             pub async fn load_or_rebuild<T, E: Display>(
                 &self,
                 rebuild: impl Future<Output = Result<T, E>>,
@@ -359,11 +381,11 @@ macro_rules! handle_items {
         }
 
         async fn take_snapshot(&self) {
-            drop(self.trigger().snapshot().await);
+            drop(tokio::time::timeout(REQUEST_TIMEOUT, self.trigger().snapshot()).await);
         }
 
         async fn purge(&self, upto: u64) {
-            drop(self.trigger().purge_log(upto - 1).await);
+            drop(tokio::time::timeout(REQUEST_TIMEOUT, self.trigger().purge_log(upto - 1)).await);
         }
 
         async fn stop(&self) {

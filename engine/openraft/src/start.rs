@@ -59,6 +59,7 @@ impl Node {
     /// - [`Error::StoreExists`] for a new cluster or a replacement in a directory that holds a store. It is not changed.
     /// - [`Error::NotAStore`] for a restart without a store.
     /// - As [`Node::create`] and [`Node::open`].
+    #[doc(hidden)]
     pub fn start<N: Serialize + ?Sized>(
         dir: impl AsRef<Path>,
         intent: Intent,
@@ -73,6 +74,7 @@ impl Node {
     ///
     /// # Errors
     /// As [`Node::start`], and if the guard file shows that the store is an old copy, or that a new node has had a store before.
+    #[doc(hidden)]
     pub fn start_supervised<N: Serialize + ?Sized>(
         dir: impl AsRef<Path>,
         intent: Intent,
@@ -87,6 +89,7 @@ impl Node {
     ///
     /// # Errors
     /// As [`Node::start`].
+    #[doc(hidden)]
     pub fn start_with<N: Serialize + ?Sized>(
         dir: impl AsRef<Path>,
         intent: Intent,
@@ -97,11 +100,17 @@ impl Node {
         Self::start_from(&Builder::default(), dir, intent, cluster, id, configure)
     }
 
-    /// Like [`Node::start_with`], with the settings of a [`Builder`], such as a [guard file](Builder::guard_file),
-    /// compression, or a [catch-up after a loss](Builder::catch_up_after_loss).
+    /// Opens the store of a node, and creates it first if the intent calls for that. Use it for a store with many groups or with
+    /// settings of its own, and pass the store to `Builder::in_store`. The report describes what recovery found.
+    ///
+    /// If the groups have supervisors, `builder` must be [`supervised`](Builder::supervised). `id` is the node's Raft id.
+    /// `configure` may change the options, but the intent and the ids take precedence. With a [mirror](Options::mirror), a store in
+    /// either directory counts as an existing store.
     ///
     /// # Errors
-    /// As [`Node::start`].
+    /// - [`Error::StoreExists`] for a new cluster or a replacement in a directory that holds a store. It is not changed.
+    /// - [`Error::NotAStore`] for a restart without a store.
+    /// - [`Error::WrongIdentity`] for the store of another node, and any error of recovery.
     pub fn start_from<N: Serialize + ?Sized>(
         builder: &Builder,
         dir: impl AsRef<Path>,
@@ -119,6 +128,7 @@ impl<V: Vfs> Node<V> {
     ///
     /// # Errors
     /// As [`Node::start`].
+    #[doc(hidden)]
     pub fn start_in<N: Serialize + ?Sized>(
         vfs: V,
         intent: Intent,
@@ -133,6 +143,7 @@ impl<V: Vfs> Node<V> {
     ///
     /// # Errors
     /// As [`Node::start`].
+    #[doc(hidden)]
     pub fn start_from_in<N: Serialize + ?Sized>(
         builder: &Builder,
         vfs: V,

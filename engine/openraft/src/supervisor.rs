@@ -10,6 +10,7 @@ mod peers;
 mod remedies;
 mod running;
 mod space;
+pub(crate) mod start;
 mod state;
 mod step;
 
@@ -39,8 +40,8 @@ const ACKNOWLEDGEMENT_POLLS: u32 = 10;
 /// How long a peer's request waits for a commit, and a failed supervisor for Raft to shut down.
 const RAFT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs one Raft group, and repairs its store. `R` is openraft's `Raft`. Create it with `Log::supervisor`; a clone is the same
-/// supervisor.
+/// Runs one Raft group, and repairs its store. `R` is openraft's `Raft`. Create it with `Builder::supervise`; a clone is the
+/// same supervisor.
 ///
 /// **The supervisor is experimental.** Tests still find faults under which it silently loses acknowledged writes. Its API
 /// and stored data stay compatible.
@@ -57,8 +58,7 @@ const RAFT_TIMEOUT: Duration = Duration::from_secs(5);
 /// It also scrubs the store. The application provides one RPC, which it answers with [`Supervisor::serve`].
 /// The supervisors of one store share their work and their calls.
 ///
-/// Either let [`run`](Self::run) start and restart Raft, or call [`prepare`](Self::prepare), create Raft once, and pass it to
-/// [`watch`](Self::watch).
+/// Call `start` to get one Raft for the life of the process, or [`run`](Self::run) to have Raft started again after each repair.
 pub struct Supervisor<R: Handle, V: Vfs = OsVfs>(Arc<Shared<R, V>>);
 
 impl<R: Handle, V: Vfs> Clone for Supervisor<R, V> {
@@ -77,6 +77,7 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
     ///
     /// If this node is listed with another address than the cluster has for it, and cannot be reached there, the supervisor
     /// stops with [`Fault::Moved`].
+    #[doc(hidden)]
     #[must_use]
     pub fn with_seeds(self, seeds: impl IntoIterator<Item = (R::NodeId, R::Node)>) -> Self {
         self.0.state().seeds = seeds.into_iter().collect();
@@ -109,8 +110,8 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
     /// reports them in [`Supervisor::status`] and through `tracing`. `Raft::shutdown` ends it too, and so does
     /// [closing the store](crate::Node::close) if [`raft`](Self::raft) had none to shut down.
     ///
-    /// - `start` must load the state machine from its snapshot, and call `Raft::new` with the given config. It is called again
-    ///   after each repair. The config differs from `config` in that the supervisor purges the log itself.
+    /// - `start` must pass a new state machine to `wrap`, and call `Raft::new` with the results and the given config. It is called
+    ///   again after each repair. The config differs from `config` in that the supervisor purges the log itself.
     /// - `call` must deliver a request to the given node's [`Supervisor::serve`], like a [`Transport`], within a timeout.
     ///   Its calls may overlap.
     ///
@@ -140,6 +141,7 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
     ///
     /// # Errors
     /// A [`Fault`] as the source of the error, or [`seawall::Error::Closed`] after a shutdown or if the store is being closed.
+    #[doc(hidden)]
     pub async fn prepare<F: Future<Output = io::Result<Vec<u8>>>>(
         &self,
         call: impl Fn(R::NodeId, R::Node, Vec<u8>) -> F,
@@ -147,6 +149,8 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
         let _active = self.0.activity.read().await;
         let group = &self.0.group;
         self.0.core.set_keeps_raft();
+        group.watch.outlasts_full_disk.store(true, Ordering::Relaxed);
+        group.watch.is_core_waiting.store(false, Ordering::Relaxed);
         // The application could not go on after corruption in the snapshot that it is about to load.
         group.damaged_chunks().await?;
         if !self.with_probes(&call, self.0.restore(&call)).await? {
@@ -166,6 +170,7 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
     /// # Errors
     /// [`Fault::MustRestart`] or another fault as the source, or the error with which Raft has stopped. Raft is shut down then.
     /// [`io::ErrorKind::InvalidInput`] if the group was not prepared.
+    #[doc(hidden)]
     pub async fn watch<F: Future<Output = io::Result<Vec<u8>>>>(
         self,
         raft: R,
@@ -197,15 +202,15 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
         }
     }
 
-    /// Shuts Raft down for good, and waits until [`run`](Self::run), [`prepare`](Self::prepare) or [`watch`](Self::watch) has
-    /// returned. Keep answering the peers meanwhile.
+    /// Shuts Raft down for good, and waits until the supervisor has ended. Keep answering the peers meanwhile.
     ///
-    /// Unlike `Raft::shutdown`, it first reads the snapshot and the log that the next start needs. If they are corrupt, they are
+    /// Unlike `Raft::shutdown`, it also ends a start, and an append that waits for space. It first reads the snapshot and the log that the next start needs. If they are corrupt, they are
     /// repaired or the state machine is saved. That waits for free space if the disk is full and no peer has a copy.
     pub async fn shutdown(&self) {
         self.0.core.shut_down();
         self.0.changed.notify_waiters();
         self.0.group.watch.wake.notify_one();
+        drop(self.0.starting.lock().await);
         drop(self.0.activity.write().await);
     }
 
@@ -264,7 +269,8 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
     #[must_use]
     pub fn status(&self) -> SupervisorStatus {
         let unsaved_snapshot = self.0.group.unsaved_last().map(|last| last.index);
-        SupervisorStatus { unsaved_snapshot, ..self.0.state().status.clone() }
+        let unprotected_peers = self.0.core.unprotected_peers();
+        SupervisorStatus { unsaved_snapshot, unprotected_peers, ..self.0.state().status.clone() }
     }
 
     /// Answers a request of a peer's supervisor, or of its `Log::rejoin` or `Log::repair_from`. This also works while Raft is
@@ -313,17 +319,27 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
         timeout(RAFT_TIMEOUT, self.running()?.commit((self.0.command)(token))).await?
     }
 
-    /// Checks that a peer has the same history, and that neither store is old or a clone. Call it on each new connection, before
-    /// Raft's messages use that connection. It may make several calls.
+    /// Checks that a peer has the same history, and that neither store is old or a clone. The wrapped network does this for
+    /// Raft's messages. Call it for the application's own connections, such as one that forwards writes. It may make several calls.
     ///
-    /// Raft cannot recognize such a node. Without this call, one that has started while it was cut off can exchange messages until
-    /// the supervisors have met.
+    /// Raft cannot recognize such a node. Without this check, one that has started while it was cut off can exchange messages until
+    /// the supervisors have met. A peer without a supervisor passes, if the transport fails with [`io::ErrorKind::Unsupported`].
     ///
     /// # Errors
     /// [`Fault::OtherHistory`] as the source, or the error of the transport. [`io::ErrorKind::ConnectionRefused`] if one of the
-    /// stores is not accepted yet: treat the peer as unreachable.
+    /// stores is not accepted yet, or the peer's disk is full: treat the peer as unreachable.
     pub async fn check_peer(&self, peer: impl Transport) -> io::Result<()> {
-        self.0.check_peer(peer).await
+        self.0.check_peer(None, peer).await
+    }
+
+    /// Like [`Self::check_peer`] for the node with this number.
+    pub(crate) async fn check_node(&self, node: u64, peer: impl Transport) -> io::Result<()> {
+        self.0.check_peer(Some(node), peer).await
+    }
+
+    /// Whether the last check of the node with this number is outdated by what the supervisor has learnt since.
+    pub(crate) fn doubts(&self, node: u64) -> bool {
+        self.0.core.doubts(node)
     }
 
     /// Checks that a majority of the remaining voters is running. Call it on the leader before it removes a member.

@@ -65,6 +65,7 @@ impl<V: Vfs> Parcel<V> {
     ///
     /// # Errors
     /// If the parcel did not come from [`Transfer::current`].
+    #[doc(hidden)]
     pub fn manifest(&self) -> io::Result<Vec<u8>> {
         self.sender().map(|sender| sender.manifest())
     }
@@ -73,6 +74,7 @@ impl<V: Vfs> Parcel<V> {
     ///
     /// # Errors
     /// As [`SnapshotSender::chunk`].
+    #[doc(hidden)]
     pub async fn chunk(&self, hash: [u8; 32]) -> io::Result<Vec<u8>> {
         let sender = self.sender()?;
         tokio::task::spawn_blocking(move || sender.chunk(Digest(hash))).await?.map_err(io_error)
@@ -98,8 +100,7 @@ impl<V: Vfs> PartialEq for Parcel<V> {
 
 /// Sends and receives the snapshots of one state machine. `M` is openraft's `SnapshotMeta`.
 ///
-/// The leader calls [`Parcel::send`], and the follower [`serve`](Self::serve). An application with its own protocol calls
-/// [`offer`](Self::offer), [`put`](Self::put) for each missing chunk, and [`finish`](Self::finish) instead.
+/// The leader calls [`Parcel::send`], and the follower [`serve`](Self::serve).
 #[derive(Clone)]
 pub struct Transfer<M, V: Vfs = OsVfs> {
     group: Arc<Group<V>>,
@@ -181,6 +182,7 @@ impl<M: DeserializeOwned, V: Vfs> Transfer<M, V> {
     ///
     /// # Errors
     /// As [`seawall::SnapshotReceiver::offer`].
+    #[doc(hidden)]
     pub async fn offer(&self, manifest: Vec<u8>) -> io::Result<Vec<[u8; 32]>> {
         let missing = self.group.receive(move |receiver| receiver.offer(&manifest)).await?;
         Ok(missing.iter().flatten().map(|part| part.hash.0).collect())
@@ -190,6 +192,7 @@ impl<M: DeserializeOwned, V: Vfs> Transfer<M, V> {
     ///
     /// # Errors
     /// As [`seawall::SnapshotReceiver::put`].
+    #[doc(hidden)]
     pub async fn put(&self, chunk: Vec<u8>) -> io::Result<()> {
         self.group.receive(move |receiver| receiver.put(&chunk)).await.map(drop)
     }
@@ -199,6 +202,7 @@ impl<M: DeserializeOwned, V: Vfs> Transfer<M, V> {
     ///
     /// # Errors
     /// As [`seawall::SnapshotReceiver::finish`].
+    #[doc(hidden)]
     pub async fn finish(&self, manifest: Vec<u8>) -> io::Result<(M, Parcel<V>)> {
         match self.group.receive(move |receiver| receiver.finish(&manifest)).await? {
             Some(received) => Ok((

@@ -1,10 +1,12 @@
 //! The adapter for openraft 0.10, from 0.10.0-alpha.37 on.
 //!
-//! This module translates openraft's types. The [crate documentation](crate) describes the behavior.
+//! Start with [`Builder`]. The [crate documentation](crate) describes the behavior.
 
 mod callback;
+mod changed;
 mod supervised;
 mod types;
+mod wrappers;
 
 use std::fmt::{Debug, Display};
 use std::io;
@@ -30,6 +32,7 @@ use crate::retry::retry;
 use crate::{Node, Records, Transfer, Transport, codec, shared};
 pub use types::Leader;
 use types::{Of, log_id, numbers, position};
+pub use wrappers::Builder;
 
 type Committed<C> = <<C as RaftTypeConfig>::LeaderId as RaftLeaderId>::Committed;
 type Meta<C> = SnapshotMetaOf<C>;
@@ -42,6 +45,7 @@ pub trait AnyConfig: RaftTypeConfig<Term = u64, LeaderId: RaftLeaderId<Committed
 impl<C: RaftTypeConfig<Term = u64, LeaderId: RaftLeaderId<Committed: Leader>>> AnyConfig for C {}
 
 /// An [`AnyConfig`] with `u64` node ids and openraft's own entry type.
+#[doc(hidden)]
 pub trait Config:
     RaftTypeConfig<
         Term = u64,
@@ -81,10 +85,12 @@ shared::define_log!(AnyConfig);
 shared::define_snapshots!(AnyConfig);
 
 impl<C: AnyConfig, V: Vfs> Log<C, V> {
-    /// Checks a command before it is proposed, with this log's codec and entry type.
+    /// Checks a command before it is proposed, with this log's codec and entry type. openraft cannot refuse an entry that the
+    /// store does not take: it stops the group, and a client that retries then stops the next leader too.
     ///
     /// # Errors
-    /// As [`Node::check_command`].
+    /// [`io::ErrorKind::InvalidInput`] if it is too large for an entry or would not be read back equal, and
+    /// [`io::ErrorKind::StorageFull`] while the disk is nearly full.
     pub fn check_command(&self, command: &C::D) -> io::Result<()>
     where
         C::D: Clone,

@@ -1,9 +1,10 @@
 //! The adapter for openraft 0.9 (feature `storage-v2`).
 //!
-//! This module translates openraft's types and errors. The [crate documentation](crate) describes the behavior.
+//! Start with [`Builder`]. The [crate documentation](crate) describes the behavior.
 
 mod ids;
 mod supervised;
+mod wrappers;
 
 use std::fmt::{Debug, Display};
 use std::io;
@@ -30,8 +31,10 @@ use crate::group::{Group, Id, Part, durable};
 use crate::retry::retry;
 use crate::{Node, Records, Transfer, Transport, shared};
 use ids::{Of, decode_meta, encode_meta, leader, log_id, numbers, position};
+pub use wrappers::Builder;
 
 /// A type configuration with `u64` node ids and openraft's own entry type. The adapter works with any other too.
+#[doc(hidden)]
 pub trait Config:
     RaftTypeConfig<NodeId = u64, Entry = openraft::Entry<Self>, D: Serialize + DeserializeOwned>
 {
@@ -79,10 +82,12 @@ shared::define_log!(RaftTypeConfig);
 shared::define_snapshots!(RaftTypeConfig);
 
 impl<C: RaftTypeConfig, V: Vfs> Log<C, V> {
-    /// Checks a command before it is proposed, with this log's codec and entry type.
+    /// Checks a command before it is proposed, with this log's codec and entry type. openraft cannot refuse an entry that the
+    /// store does not take: it stops the group, and a client that retries then stops the next leader too.
     ///
     /// # Errors
-    /// As [`Node::check_command`].
+    /// [`io::ErrorKind::InvalidInput`] if it is too large for an entry or would not be read back equal, and
+    /// [`io::ErrorKind::StorageFull`] while the disk is nearly full.
     pub fn check_command(&self, command: &C::D) -> io::Result<()>
     where
         C::D: Clone,

@@ -10,14 +10,15 @@
 )]
 
 use std::collections::BTreeMap;
+use std::io::{self, BufRead};
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
-use raft::eraftpb::{ConfState, Entry, EntryType, Message, Snapshot};
+use raft::eraftpb::{ConfState, Entry, EntryType, Message, SnapshotMetadata};
 use raft::{Config, RawNode, StateRole, Storage};
 use seawall::{CreateOptions, Engine, Options};
-use seawall_raft::{Group, Writer, is_recoverable};
+use seawall_raft::{Group, StateMachine, Writer, is_recoverable};
 
 const NODES: std::ops::RangeInclusive<u64> = 1..=3;
 const GROUPS: std::ops::RangeInclusive<u64> = 1..=2;
@@ -25,11 +26,17 @@ const GROUPS: std::ops::RangeInclusive<u64> = 1..=2;
 /// A message and the group that it belongs to.
 type Mail = (u64, Message);
 
-/// One group of a node: raft, and a state machine of keys and values.
+/// One group of a node.
 struct Replica {
     raw: RawNode<Group>,
     /// Set when a `Ready` was refused. `raw` must not be used until it is replaced.
     stopped: bool,
+    machine: Machine,
+}
+
+/// A state machine of keys and values. Its snapshot has a line for each key.
+#[derive(Default)]
+struct Machine {
     values: BTreeMap<String, String>,
     applied: u64,
     conf: ConfState,
@@ -41,24 +48,25 @@ struct Member {
     replicas: BTreeMap<u64, Replica>,
 }
 
-/// The state of a machine as text: a line for each key.
-fn text(values: &BTreeMap<String, String>) -> String {
-    values.iter().map(|(key, value)| format!("{key}={value}\n")).collect()
-}
-
-fn parse(text: &[u8]) -> Result<BTreeMap<String, String>> {
-    let lines = std::str::from_utf8(text)?.lines();
-    lines.map(|line| set(line).context("a line of a snapshot")).collect()
-}
-
 fn set(command: &str) -> Option<(String, String)> {
     command.split_once('=').map(|(key, value)| (key.into(), value.into()))
 }
 
-fn start(group: Group, node: u64) -> raft::Result<RawNode<Group>> {
-    let applied = group.applied()?;
-    let config = Config { id: node, applied, election_tick: 10, heartbeat_tick: 3, ..Config::default() };
-    RawNode::new(&config, group, &slog::Logger::root(slog::Discard, slog::o!()))
+impl StateMachine for Machine {
+    fn applied(&self) -> (u64, ConfState) {
+        (self.applied, self.conf.clone())
+    }
+
+    fn load(&mut self, metadata: &SnapshotMetadata, data: &mut dyn BufRead) -> io::Result<()> {
+        let values = io::read_to_string(data)?.lines().filter_map(set).collect();
+        *self = Self { values, applied: metadata.index, conf: metadata.get_conf_state().clone() };
+        Ok(())
+    }
+}
+
+fn start(group: &Group, node: u64, machine: &mut Machine) -> raft::Result<RawNode<Group>> {
+    let config = Config { id: node, election_tick: 10, heartbeat_tick: 3, ..Config::default() };
+    group.start(&config, machine, &slog::Logger::root(slog::Discard, slog::o!()))
 }
 
 impl Replica {
@@ -67,19 +75,10 @@ impl Replica {
         let mut conf = ConfState::default();
         conf.voters = NODES.collect();
         group.bootstrap(&conf, b"")?;
-        let snapshot = group.snapshot(0, node)?;
-        let (values, conf) = (BTreeMap::new(), ConfState::default());
-        let mut replica = Self { raw: start(group, node)?, stopped: false, values, applied: 0, conf };
-        // Raft starts at the snapshot, and delivers the committed entries after it again.
-        replica.load(&snapshot)?;
-        Ok(replica)
-    }
-
-    fn load(&mut self, snapshot: &Snapshot) -> Result<()> {
-        self.values = parse(&snapshot.data)?;
-        self.applied = snapshot.get_metadata().index;
-        self.conf = snapshot.get_metadata().get_conf_state().clone();
-        Ok(())
+        let mut machine = Machine::default();
+        // This loads the snapshot, and raft delivers the committed entries after it again.
+        let raw = start(&group, node, &mut machine)?;
+        Ok(Self { raw, stopped: false, machine })
     }
 
     /// Stops this group after a recoverable error. Any other error stops the node.
@@ -95,20 +94,21 @@ impl Replica {
         let group = self.raw.store().clone();
         if self.stopped {
             // This fails while the group is blocked. A real node leaves the repair to a `Supervisor`.
-            self.raw = start(group.clone().resume_at(self.applied, &self.conf)?, self.raw.raft.id)?;
+            self.raw = start(&group, self.raw.raft.id, &mut self.machine)?;
             self.stopped = false;
         }
-        let is_wanted = group.snapshot_wanted().is_some_and(|index| index <= self.applied);
-        let frees_space = group.engine().is_low_on_space() && group.first_index()? <= self.applied;
+        let applied = self.machine.applied;
+        let is_wanted = group.snapshot_wanted().is_some_and(|index| index <= applied);
+        let frees_space = group.engine().is_low_on_space() && group.first_index()? <= applied;
         if is_wanted || frees_space { self.snapshot() } else { Ok(()) }
     }
 
     fn apply(&mut self, entries: Vec<Entry>) -> Result<()> {
         for entry in entries {
-            self.applied = entry.index;
+            self.machine.applied = entry.index;
             match entry.get_entry_type() {
                 EntryType::EntryNormal => {
-                    self.values.extend(set(std::str::from_utf8(&entry.data)?));
+                    self.machine.values.extend(set(std::str::from_utf8(&entry.data)?));
                 }
                 other => anyhow::bail!("the example proposes no {other:?}"),
             }
@@ -119,8 +119,10 @@ impl Replica {
     /// Saves the state machine as a snapshot, and drops the entries that it covers.
     fn snapshot(&self) -> raft::Result<()> {
         let group = self.raw.store();
-        group.save_snapshot(self.applied, &self.conf, text(&self.values).as_bytes())?;
-        group.compact(self.applied)
+        let Machine { values, applied, conf } = &self.machine;
+        let text: String = values.iter().map(|(key, value)| format!("{key}={value}\n")).collect();
+        group.save_snapshot(*applied, conf, text.as_bytes())?;
+        group.compact(*applied)
     }
 }
 
@@ -153,7 +155,8 @@ impl Member {
                 continue;
             }
             if !ready.snapshot().is_empty() {
-                replica.load(ready.snapshot())?;
+                let mut data = replica.raw.store().snapshot_reader()?;
+                replica.machine.load(ready.snapshot().get_metadata(), &mut data)?;
             }
             replica.apply(ready.take_committed_entries())?;
             readies.insert(*id, ready);
@@ -257,7 +260,7 @@ impl Cluster {
         let count = keys.end as usize;
         self.run("all applied", |cluster| {
             let mut replicas = cluster.members.values().flat_map(|member| member.replicas.values());
-            Ok(replicas.all(|replica| replica.values.len() == count))
+            Ok(replicas.all(|replica| replica.machine.values.len() == count))
         })
     }
 }
@@ -285,8 +288,12 @@ fn main() -> Result<()> {
     cluster.write(120..121)?;
     for group in GROUPS {
         let (_, leader) = cluster.leader(group).context("a leader")?;
-        ensure!(leader.values.len() == 121, "{} values of 121 are there", leader.values.len());
-        ensure!(leader.values["key 0042"] == format!("value 42 of {group}"), "a value changed");
+        ensure!(
+            leader.machine.values.len() == 121,
+            "{} values of 121 are there",
+            leader.machine.values.len()
+        );
+        ensure!(leader.machine.values["key 0042"] == format!("value 42 of {group}"), "a value changed");
     }
     println!("read 121 values of each group back");
     cluster.close()

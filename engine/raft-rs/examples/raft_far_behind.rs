@@ -13,10 +13,10 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
 use protobuf::Message as _;
-use raft::eraftpb::{ConfState, Entry, Message, MessageType};
+use raft::eraftpb::{ConfState, Entry, Message, MessageType, SnapshotMetadata};
 use raft::{Config, RawNode, SnapshotStatus, StateRole};
 use seawall::{CreateOptions, Digest, Engine, Options};
-use seawall_raft::{Group, Writer};
+use seawall_raft::{Group, StateMachine};
 
 /// The environment variable that holds a follower process's node id.
 const FOLLOWER: &str = "FAR_BEHIND_NODE";
@@ -32,56 +32,67 @@ fn voters() -> ConfState {
     ConfState::from(([1, 2, 3], []))
 }
 
-struct Node {
-    engine: Arc<Engine>,
-    raw: RawNode<Group>,
+#[derive(Default)]
+struct Machine {
+    applied: u64,
     commands: u64,
     /// What the snapshot had, and was compared.
     mib: u64,
+}
+
+impl StateMachine for Machine {
+    fn applied(&self) -> (u64, ConfState) {
+        (self.applied, voters())
+    }
+
+    /// Compares each byte.
+    fn load(&mut self, metadata: &SnapshotMetadata, mut data: &mut dyn BufRead) -> io::Result<()> {
+        let commands = number(&mut data)?;
+        let mut found = vec![0; 1 << 20];
+        let mut mib = 0;
+        while !data.fill_buf()?.is_empty() {
+            data.read_exact(&mut found)?;
+            if found != block(commands, mib) {
+                return Err(io::Error::other(format!("MiB {mib} is not the leader's")));
+            }
+            mib += 1;
+        }
+        *self = Self { applied: metadata.index, commands, mib };
+        Ok(())
+    }
+}
+
+struct Node {
+    group: Group,
+    raw: RawNode<Group>,
+    machine: Machine,
 }
 
 impl Node {
     fn open(id: u64) -> Result<Self> {
         let (engine, report) = Engine::open(id.to_string(), Options::default())?;
         ensure!(!report.is_alarm(), "node {id}: {report}");
-        let engine = Arc::new(engine);
-        let group = Group::open(&engine, 1)?.in_chunks();
+        let group = Group::open(&Arc::new(engine), 1)?.in_chunks();
         group.bootstrap(&voters(), &0u64.to_le_bytes())?;
-        let config = Config { id, applied: group.applied()?, max_size_per_msg: 1 << 20, ..Config::default() };
-        let raw = RawNode::new(&config, group, &slog::Logger::root(slog::Discard, slog::o!()))?;
-        let mut node = Self { engine, raw, commands: 0, mib: 0 };
-        node.restore().map(|()| node)
-    }
-
-    /// Takes the state from the stored snapshot, and compares each byte.
-    fn restore(&mut self) -> Result<()> {
-        let (mut reader, mut found) = (self.raw.store().snapshot_reader()?, vec![0; 1 << 20]);
-        (self.commands, self.mib) = (number(&mut reader)?, 0);
-        while !reader.fill_buf()?.is_empty() {
-            reader.read_exact(&mut found)?;
-            ensure!(found == block(self.commands, self.mib), "MiB {} is not the leader's", self.mib);
-            self.mib += 1;
-        }
-        Ok(())
+        let config = Config { id, max_size_per_msg: 1 << 20, ..Config::default() };
+        let mut machine = Machine::default();
+        let raw = group.start(&config, &mut machine, &slog::Logger::root(slog::Discard, slog::o!()))?;
+        Ok(Self { group, raw, machine })
     }
 
     fn snapshot(&self, mib: u64) -> Result<()> {
-        let (group, applied) = (self.raw.store(), self.raw.raft.raft_log.applied);
-        let mut writer = group.snapshot_writer(applied, &voters())?;
-        writer.write_all(&self.commands.to_le_bytes())?;
-        (0..mib).try_for_each(|number| writer.write_all(&block(self.commands, number)))?;
+        let Machine { applied, commands, .. } = self.machine;
+        let mut writer = self.group.snapshot_writer(applied, &voters())?;
+        writer.write_all(&commands.to_le_bytes())?;
+        (0..mib).try_for_each(|number| writer.write_all(&block(commands, number)))?;
         writer.publish()?;
-        Ok(group.compact(applied)?)
+        Ok(self.group.compact(applied)?)
     }
 
     /// Handles a ready, and returns the messages to send.
     fn turn(&mut self) -> Result<Vec<Message>> {
-        let (mut ready, mut writer) = (self.raw.ready(), Writer::new(&self.engine));
-        writer.ready(self.raw.store(), &ready)?;
-        writer.submit()?.wait()?;
-        if !ready.snapshot().is_empty() {
-            self.restore()?;
-        }
+        let mut ready = self.raw.ready();
+        self.group.persist(&ready, &mut self.machine)?;
         self.apply(ready.committed_entries());
         let mut out = ready.take_messages();
         out.extend(ready.take_persisted_messages());
@@ -93,7 +104,10 @@ impl Node {
     }
 
     fn apply(&mut self, entries: &[Entry]) {
-        self.commands += entries.iter().filter(|entry| !entry.data.is_empty()).count() as u64;
+        for entry in entries {
+            self.machine.applied = entry.index;
+            self.machine.commands += u64::from(!entry.data.is_empty());
+        }
     }
 
     /// Runs a follower: answers calls until the leader's process ends.
@@ -104,13 +118,13 @@ impl Node {
                 b"offer" => {
                     group.offer(message()?.get_snapshot())?.iter().map(|hash| hash.0.into()).collect()
                 }
-                b"put" => group.put(bytes).map(|()| Vec::new())?,
+                b"put" => group.put_all(&[bytes]).map(|()| Vec::new())?,
                 b"finish" => group.finish(message()?.get_snapshot()).map(|()| Vec::new())?,
                 b"step" => {
                     self.raw.step(message()?)?;
                     self.turn()?.iter().map(Message::write_to_bytes).collect::<Result<_, _>>()?
                 }
-                _ => vec![self.commands.to_le_bytes().into(), self.mib.to_le_bytes().into()],
+                _ => vec![self.machine.commands.to_le_bytes().into(), self.machine.mib.to_le_bytes().into()],
             };
             send(&mut io::stdout(), &answer)?;
         }

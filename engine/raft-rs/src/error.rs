@@ -9,9 +9,8 @@ use seawall::vfs::OutOfDescriptors;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum UsageError {
-    /// [`Writer::applied`](crate::Writer::applied) or [`Group::resume_at`](crate::Group::resume_at) was given an index
-    /// below one that the application has declared durable. A restored store reports index 0 until `resume_at` or a peer's
-    /// snapshot shows that the state exists.
+    /// The state machine at [`Group::start`](crate::Group::start), or the index given to
+    /// [`Writer::applied`](crate::Writer::applied), is behind an index that the application has declared durable.
     #[error(
         "group {group}: the state machine is at index {applied}, but was recorded as durable up to {stored}; if it has lost data, restore it or replace the node"
     )]
@@ -22,6 +21,18 @@ pub enum UsageError {
         applied: u64,
         /// The stored applied index, or the index of the external snapshot.
         stored: u64,
+    },
+    /// The state machine at [`Group::start`](crate::Group::start) has applied entries that the log does not have.
+    #[error(
+        "group {group}: the state machine is at index {applied}, but the log ends at {last}; check that both are this node's, and use an older state machine or replace the node"
+    )]
+    StateMachineAhead {
+        /// The id of the group.
+        group: u64,
+        /// The index of the state machine, or of the snapshot that it would load.
+        applied: u64,
+        /// The index of the log's last entry.
+        last: u64,
     },
     /// The install of an external snapshot was interrupted, and has been neither finished nor cancelled.
     #[error(

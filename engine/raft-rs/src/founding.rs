@@ -31,8 +31,8 @@ use crate::writer::check_durable;
 /// `node` is the id of the new store and its Raft id, and `voters` are the members of each of its groups. The other voters
 /// start with empty, ordinary stores of the new cluster, and must **not** call [`Group::bootstrap`].
 ///
-/// The founder starts as after any restart. A state machine that is durable itself is loaded from the stored snapshot. Without
-/// one, or with [`Group::resume_at`], it must be the one that belongs to the first source.
+/// The founder [starts](Group::start) as after any restart. A state machine that is durable itself must be the one that belongs
+/// to the first source, or be empty if the store has a snapshot.
 /// Raft delivers the rest of the old log, and then an `EntryConfChangeV2`, which must be passed to
 /// `apply_conf_change` as usual. The joiners receive a snapshot from after that entry.
 ///
@@ -52,6 +52,7 @@ pub fn found<V: Vfs>(
 ///
 /// # Errors
 /// As [`found`].
+#[doc(hidden)]
 pub fn found_in<V: Vfs, T: Vfs>(
     founding: &Founding<V>,
     vfs: &T,

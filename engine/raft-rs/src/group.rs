@@ -1,6 +1,6 @@
 //! The handle of one Raft group: opening it, and its snapshots.
 //!
-//! The calls that raft itself makes are in `storage`. Readies are written by [`Writer`](crate::Writer).
+//! `start` creates the `RawNode`, and the calls that raft itself makes are in `storage`. Readies are written by [`Writer`](crate::Writer).
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -18,7 +18,7 @@ use seawall::{
 };
 
 use crate::convert::{from_vec, stored_configuration, stored_len};
-use crate::error::{UsageError, failed, misused, snapshot_write_failed};
+use crate::error::{failed, snapshot_write_failed};
 use crate::founding::record_index;
 use crate::records::{APPLIED, Applied, FOUNDED, RESERVED, SNAPSHOT};
 use crate::terms::Terms;
@@ -27,12 +27,15 @@ use crate::writer::check_durable;
 mod external;
 mod fetch;
 mod repair;
+mod start;
 mod storage;
 mod transfer;
+mod unreported;
 
 pub use external::ExternalSnapshots;
 pub use fetch::{Fetch, Fetched};
 use fetch::{Fetcher, Fetches};
+pub use start::StateMachine;
 
 /// State that the clones of a group share between raft's calls.
 struct Held<V: Vfs> {
@@ -47,6 +50,9 @@ struct Held<V: Vfs> {
     fetches: Fetches,
     /// The supervisor lets raft apply the log, although the group is recovering.
     is_replaying: bool,
+    /// For how many steps in a row a new founder's application has shown no sign of its state.
+    steps_without_state: u32,
+    has_warned_of_index: bool,
 }
 
 impl<V: Vfs> Held<V> {
@@ -64,6 +70,10 @@ fn lock<V: Vfs>(held: &Mutex<Held<V>>) -> MutexGuard<'_, Held<V>> {
 }
 
 /// The [`raft::Storage`] of one Raft group. Clones refer to the same group.
+///
+/// [`open`](Self::open) it, [`bootstrap`](Self::bootstrap) it, and create its `RawNode` with [`start`](Self::start). Then
+/// [`persist`](Self::persist) each `Ready`, and now and then [`save_snapshot`](Self::save_snapshot) and
+/// [`compact`](Self::compact).
 #[derive(Clone)]
 pub struct Group<V: Vfs = OsVfs> {
     /// Declared before the engine so that it is dropped first: releasing a snapshot's files needs the engine.
@@ -71,7 +81,7 @@ pub struct Group<V: Vfs = OsVfs> {
     sends_chunks: bool,
     pub(crate) external: Option<Arc<dyn ExternalSnapshots>>,
     fetcher: Option<Arc<Fetcher<V>>>,
-    /// The applied index and configuration that were given to [`Group::resume_at`].
+    /// The applied index and configuration that the state machine had when it was last checked.
     pub(crate) resumed: Option<(u64, ConfState)>,
     /// The index of the founding entry in a store that [`found`](crate::found) has written, or 0.
     pub(crate) founded_at: u64,
@@ -82,6 +92,7 @@ pub struct Group<V: Vfs = OsVfs> {
     _claim: Arc<Claim>,
 }
 
+/// # Everyday calls: opening, proposals and snapshots
 impl<V: Vfs> Group<V> {
     /// Opens a group of the engine, and creates it if it does not exist. In a store with more than 16 groups, a new one is
     /// durable only with the next write or within 20 ms, so that many can share an fsync.
@@ -116,6 +127,8 @@ impl<V: Vfs> Group<V> {
             read_error: None,
             fetches: Fetches::default(),
             is_replaying: false,
+            steps_without_state: 0,
+            has_warned_of_index: false,
         };
         Ok(Self {
             held: Arc::new(Mutex::new(held)),
@@ -166,57 +179,6 @@ impl<V: Vfs> Group<V> {
         (metadata.index, metadata.term) = (1, 1);
         metadata.set_conf_state(conf.clone());
         self.install_external(&**application, &snapshot).map(|()| true)
-    }
-
-    /// Prepares a handle for `RawNode::new` when the state machine is ahead of the snapshot: it is durable itself, or
-    /// only the `RawNode` is being replaced. `conf` is the configuration as of `applied`.
-    ///
-    /// Raft then starts with that configuration, and with a commit index of at least `applied`, whether or not that was
-    /// saved. If [`Group::applied`] is still higher than `applied`, load the state machine from the snapshot.
-    ///
-    /// This waits until all earlier writes are durable, because a new `RawNode` assumes that they are.
-    ///
-    /// # Errors
-    /// [`seawall::Error::CommitOutOfRange`] if the log ends before `applied`: the store is older than the state machine.
-    /// [`UsageError::StateMachineBehind`] if `applied` is below the stored applied index or the external snapshot, and the
-    /// store has no snapshot that makes up for it.
-    pub fn resume_at(mut self, applied: u64, conf: &ConfState) -> Result<Self> {
-        self.settle_install()?;
-        let status = self.status()?;
-        let stored = self.declared(&status)?.map_or(snapshot_index(&status), |declared| declared.index);
-        if stored > applied.max(owned_snapshot_index(&status)) {
-            return Err(misused(UsageError::StateMachineBehind { group: self.id.0, applied, stored }));
-        }
-        if applied > status.last.index.0 {
-            return Err(self.ahead_of_log(applied, &status));
-        }
-        self.sync()?;
-        self.resumed = Some((applied, conf.clone()));
-        Ok(self)
-    }
-
-    /// The value for `Config::applied`: the highest of the snapshot's index, the index stored with
-    /// [`Writer::applied`](crate::Writer::applied), and the index given to [`Group::resume_at`].
-    ///
-    /// # Errors
-    /// If the group was removed.
-    pub fn applied(&self) -> Result<u64> {
-        let resumed = self.resumed.as_ref().map_or(0, |(applied, _)| *applied);
-        let stored = self.stored(APPLIED)?.map_or(0, |applied| applied.index);
-        Ok(snapshot_index(&self.status()?).max(stored).max(resumed))
-    }
-
-    /// Whether the state machine must be loaded from [`Group::snapshot_reader`] before raft starts, because the stored
-    /// snapshot is newer than both the stored applied index and the index given to [`Group::resume_at`].
-    ///
-    /// A durable state machine needs this check too: a crash may come after a peer's snapshot is stored and before it is loaded.
-    ///
-    /// # Errors
-    /// If the group was removed.
-    pub fn must_load_snapshot(&self) -> Result<bool> {
-        let resumed = self.resumed.as_ref().map_or(0, |(applied, _)| *applied);
-        let stored = self.stored(APPLIED)?.map_or(0, |applied| applied.index);
-        Ok(owned_snapshot_index(&self.status()?) > stored.max(resumed))
     }
 
     /// The value of a record that was written with [`Writer::put_record`](crate::Writer::put_record).
@@ -346,22 +308,6 @@ impl<V: Vfs> Group<V> {
 
     fn held(&self) -> MutexGuard<'_, Held<V>> {
         lock(&self.held)
-    }
-
-    /// The error for a state machine that has applied entries beyond the log.
-    pub(crate) fn ahead_of_log(&self, applied: u64, status: &GroupStatus) -> raft::Error {
-        let last = status.last.index;
-        tracing::warn!(
-            group = self.id.0,
-            "the state machine is at index {applied}, but the log ends at {last}. Wait for the supervisor's `Action::Start`. \
-             If no peer has the entries, use an older state, or bootstrap a new cluster with this one"
-        );
-        failed(Error::CommitOutOfRange {
-            group: self.id,
-            offered: Index(applied),
-            present: status.commit,
-            last,
-        })
     }
 
     pub(crate) fn allow_replay(&self, is_allowed: bool) {

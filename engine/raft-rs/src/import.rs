@@ -17,6 +17,7 @@ impl<V: Vfs> Group<V> {
     ///
     /// # Errors
     /// [`StorageError::SnapshotOutOfDate`] if the log is not empty, or a write error.
+    #[doc(hidden)]
     pub fn start_log_after(&self, index: u64, term: u64) -> Result<()> {
         if self.status()?.last.index.0 > 0 {
             return Err(StorageError::SnapshotOutOfDate.into());
@@ -32,6 +33,7 @@ impl<V: Vfs> Group<V> {
     ///
     /// # Errors
     /// If the snapshot's manifest cannot be read.
+    #[doc(hidden)]
     pub fn snapshot_metadata(&self) -> Result<Option<SnapshotMetadata>> {
         self.status()?;
         let reader = match self.engine.snapshot_reader(self.id) {

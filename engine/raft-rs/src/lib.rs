@@ -1,65 +1,88 @@
 //! A [`seawall`] store as the storage of raft-rs (`raft` 0.7), with either of its codecs.
 //!
-//! A [`Group`] is the [`raft::Storage`] of one Raft group. A [`Writer`] collects the readies of any number of groups and
-//! makes them durable together, usually with one fsync. A [`Supervisor`] repairs a group from its peers and lets a
-//! replacement catch up, and [`found`] starts a new cluster from one store after the quorum is lost for good.
+//! A [`Group`] is the [`raft::Storage`] of one Raft group. [`Group::start`] compares your [`StateMachine`] with the store,
+//! and then resumes raft at its index, loads the snapshot into it, or refuses to start. [`Group::persist`] makes each
+//! `Ready` durable.
 //!
 //! ```
-//! # use std::sync::Arc;
-//! # use raft::{Config, RawNode, eraftpb::ConfState};
-//! # use seawall::{CreateOptions, Engine, Options};
-//! use seawall_raft::{Group, Writer};
+//! use std::io::{self, BufRead};
+//! use std::sync::Arc;
+//!
+//! use raft::Config;
+//! use raft::eraftpb::{ConfState, Entry, SnapshotMetadata};
+//! use seawall::{CreateOptions, Engine, Options};
+//! use seawall_raft::{Group, StateMachine};
+//!
+//! #[derive(Default)]
+//! struct Text {
+//!     bytes: Vec<u8>,
+//!     applied: u64,
+//!     conf: ConfState,
+//! }
+//!
+//! impl StateMachine for Text {
+//!     fn applied(&self) -> (u64, ConfState) {
+//!         (self.applied, self.conf.clone())
+//!     }
+//!
+//!     fn load(&mut self, metadata: &SnapshotMetadata, data: &mut dyn BufRead) -> io::Result<()> {
+//!         let mut bytes = Vec::new();
+//!         data.read_to_end(&mut bytes)?;
+//!         *self = Self { bytes, applied: metadata.index, conf: metadata.get_conf_state().clone() };
+//!         Ok(())
+//!     }
+//! }
+//!
+//! # impl Text {
+//! #     fn apply(&mut self, entries: Vec<Entry>) {
+//! #         for entry in entries {
+//! #             self.bytes.extend(&entry.data[..]);
+//! #             self.applied = entry.index;
+//! #         }
+//! #     }
+//! # }
 //! # fn main() -> anyhow::Result<()> {
-//! # let dir = tempfile::tempdir()?;
+//! # let home = tempfile::tempdir()?;
+//! # let dir = home.path().join("data");
 //! # let logger = slog::Logger::root(slog::Discard, slog::o!());
-//! # let (send, apply) = (drop::<Vec<raft::eraftpb::Message>>, drop::<Vec<raft::eraftpb::Entry>>);
-//! # Engine::create(&dir, &CreateOptions::new(1, 1))?;
-//! let engine = Arc::new(Engine::open(&dir, Options::default())?.0);
-//! let group = Group::open(&engine, 1)?;
+//! # let send = drop::<Vec<raft::eraftpb::Message>>;
+//! Engine::create(&dir, &CreateOptions::new(7, 1))?; // only once: cluster 7, node 1
+//! let (engine, _report) = Engine::open(&dir, Options::default())?;
+//! let group = Group::open(&Arc::new(engine), 1)?;
 //! group.bootstrap(&ConfState::from(([1], [])), b"initial state")?;
-//! let config = Config { id: 1, applied: group.applied()?, ..Config::default() };
-//! let mut raw = RawNode::new(&config, group, &logger)?;
+//! let mut text = Text::default();
+//! let mut raw = group.start(&Config::new(1), &mut text, &logger)?;
 //! raw.campaign()?;
 //!
-//! raw.store().check_proposal(b"", b"a command")?;
-//! raw.propose(Vec::new(), b"a command".to_vec())?;
+//! group.check_proposal(b"", b", a command")?;
+//! raw.propose(Vec::new(), b", a command".to_vec())?;
 //!
-//! let (mut ready, mut writer) = (raw.ready(), Writer::new(&engine));
+//! let mut ready = raw.ready();
 //! send(ready.take_messages());
-//! writer.ready(raw.store(), &ready)?; // and the readies of other groups
-//! writer.submit()?.wait()?;
-//! send(ready.take_persisted_messages()); // only after `wait`
-//! apply(ready.take_committed_entries());
+//! group.persist(&ready, &mut text)?;
+//! send(ready.take_persisted_messages()); // only after `persist`
+//! text.apply(ready.take_committed_entries());
 //! let mut light = raw.advance(ready);
 //! send(light.take_messages());
-//! apply(light.take_committed_entries());
+//! text.apply(light.take_committed_entries());
 //! raw.advance_apply();
-//! # assert_eq!(raw.raft.raft_log.applied, 3);
+//! assert_eq!(text.bytes, b"initial state, a command");
 //! # Ok(()) }
 //! ```
 //!
-//! # Asynchronous readies
-//!
-//! Use [`Written::on_durable`] instead of `wait`, call `advance_append_async`, and call `on_persist_ready` after the
-//! callback. A `Ready` with a snapshot is the exception: wait for it and call `advance_apply` before the next `tick` or
-//! `step`, because raft-rs panics if it campaigns in between.
-//!
-//! # Restarting
-//!
-//! The configuration is stored with the snapshot. Load the state machine from the snapshot and pass [`Group::applied`] as
-//! `Config::applied`. Raft then delivers the committed entries after it again, including configuration changes. If the
-//! state machine is durable itself, call [`Group::resume_at`] first, or store its index and the configuration with
-//! [`Writer::applied`]. Saving the commit index is optional in all cases.
+//! Add a [`Supervisor`] to repair the group from its peers, and to let an empty or old store catch up before it votes.
 //!
 //! # Optional features
 //!
 //! | to | call |
 //! | --- | --- |
-//! | store the applied index and the configuration without a snapshot | [`Writer::applied`] |
+//! | share one fsync among many groups, or write without blocking | [`Writer`] |
+//! | let the store rely on a state machine that is durable itself | [`Writer::applied`] |
 //! | write small values atomically with a `Ready` | [`Writer::put_record`] |
 //! | keep snapshots in the application, or build them on demand | [`Group::with_external_snapshots`] |
 //! | read old entries outside raft's loop | [`Group::with_async_fetch`] |
 //! | send large snapshots | [`Group::in_chunks`] |
+//! | start a new cluster after the quorum is lost for good | [`found`] |
 //!
 //! # Handling errors
 //!
@@ -77,7 +100,7 @@
 //! | `Blocked` | Drop the `RawNode`, and let the [`Supervisor`] repair what [`Group::lost`] lists. |
 //! | `TooLarge` | The entry can never be stored. Call [`Group::check_proposal`] before proposing. |
 //!
-//! Then either write the same `Ready` again, or drop it and create a new `RawNode` from [`Group::resume_at`]. Prefer the
+//! Then either write the same `Ready` again, or drop it and create a new `RawNode` with [`Group::start`]. Prefer the
 //! latter on a full disk: the new node delivers the entries that were stored, and they can be compacted in turn.
 #![expect(
     clippy::field_reassign_with_default,
@@ -100,6 +123,6 @@ mod writer;
 
 pub use error::{UsageError, engine_error, is_recoverable, usage_error};
 pub use founding::{found, found_in};
-pub use group::{ExternalSnapshots, Fetch, Fetched, Group};
+pub use group::{ExternalSnapshots, Fetch, Fetched, Group, StateMachine};
 pub use supervisor::{Action, Running, Supervisor, Wait};
 pub use writer::{Refused, Writer, Written};

@@ -22,6 +22,7 @@ mod download;
 mod members;
 mod overlap;
 mod remedies;
+mod remote;
 mod serve;
 mod session;
 mod wire;
@@ -44,25 +45,15 @@ const PREPARE_STEPS: u32 = 10;
 /// second. The supervisors of one store share their work and their calls. All methods may be called from any thread. The peers are trusted, as they are in Raft.
 ///
 /// ```
-/// # use std::sync::Arc;
-/// # use raft::{Config, RawNode, eraftpb::ConfState};
-/// # use seawall::{CreateOptions, Engine, Options};
-/// use seawall_raft::{Action, Group, Running, Supervisor};
-/// # fn main() -> anyhow::Result<()> {
-/// # let dir = tempfile::tempdir()?;
-/// # let logger = slog::Logger::root(slog::Discard, slog::o!());
+/// # use raft::{Config, RawNode};
+/// use seawall_raft::{Action, Group, Running, StateMachine, Supervisor};
+/// # fn example(group: Group, config: Config, mut machine: impl StateMachine, logger: slog::Logger) -> anyhow::Result<()> {
 /// # let call = |_: u64, _: &[u8]| None;
-/// # Engine::create(&dir, &CreateOptions { segment_bytes: 1 << 20, ..CreateOptions::new(1, 1) })?;
-/// # let group = Group::open(&Arc::new(Engine::open(&dir, Options::default())?.0), 1)?;
-/// # group.bootstrap(&ConfState::from(([1], [])), b"")?;
 /// # let mut raw: Option<RawNode<Group>> = None;
 /// let supervisor = Supervisor::new(&group, 1);
 /// // About once a second:
 /// match supervisor.step(raw.as_ref().map(Running::of), call)? {
-///     Action::Start => {
-///         let config = Config { id: 1, applied: group.applied()?, ..Config::default() };
-///         raw = Some(RawNode::new(&config, group.clone(), &logger)?);
-///     }
+///     Action::Start => raw = Some(group.start(&config, &mut machine, &logger)?),
 ///     Action::Continue => {}
 ///     Action::Stop => raw = None,
 ///     Action::Wait(reason) => eprintln!("{reason}"),
@@ -70,7 +61,6 @@ const PREPARE_STEPS: u32 = 10;
 ///     Action::TransferLeader(to) => raw.iter_mut().for_each(|raw| raw.transfer_leader(to)),
 ///     Action::Propose(token) => raw.iter_mut().for_each(|raw| drop(raw.propose(token.clone(), Vec::new()))),
 /// }
-/// # assert!(raw.is_some());
 /// # Ok(()) }
 /// ```
 pub struct Supervisor<V: Vfs = OsVfs> {
@@ -292,6 +282,13 @@ impl<V: Vfs> Supervisor<V> {
         self.wrong_node.is_none() && self.core.admits(from, self.group.founded_at == 0)
     }
 
+    /// The peers that run an earlier release, or have no supervisor. They are admitted without a proof of their history, so
+    /// an old copy of one may go unnoticed.
+    #[must_use]
+    pub fn unprotected_peers(&self) -> Vec<u64> {
+        self.core.unprotected_peers()
+    }
+
     /// Whether the group can still commit without this member, judging by the newest configuration in the log and the peers
     /// that answered in the last step. Check this before proposing to remove or demote it. It may read the log.
     #[must_use]
@@ -398,7 +395,7 @@ impl<V: Vfs> Supervisor<V> {
         let term = progress.snapshot_term.max(self.group.status()?.last.term.0);
         // A group that was only bootstrapped has an entry of term 1 and no vote.
         if term > 1 && !self.core.is_replaying() {
-            self.raise_term(term)?;
+            self.store_term(term)?;
         }
         self.core.record_start().map_err(failed)
     }

@@ -24,6 +24,10 @@ use batches::{Batches, Op};
 /// Collects the readies of any number of groups and makes them durable together.
 ///
 /// Nothing is written before [`Writer::submit`], unless a `Ready` holds a snapshot.
+///
+/// For asynchronous readies, use [`Written::on_durable`] instead of `wait`, call `advance_append_async`, and call
+/// `on_persist_ready` after the callback. A `Ready` with a snapshot is the exception: wait for it and call `advance_apply`
+/// before the next `tick` or `step`, because raft-rs panics if it campaigns in between.
 #[must_use = "nothing is written before it is submitted"]
 pub struct Writer<V: Vfs = OsVfs> {
     batches: Batches<V>,
@@ -48,6 +52,8 @@ impl<V: Vfs> Writer<V> {
 
     /// Adds the hard state, snapshot and entries of a `Ready`. A snapshot is installed at once and is durable on return.
     /// What was added for the group before is then submitted first.
+    ///
+    /// The state machine must load that snapshot from [`Group::snapshot_reader`], unless it is an external one.
     ///
     /// Add at most one `Ready` per group. A `Ready` that was refused may be given to a later writer again.
     ///
@@ -95,6 +101,7 @@ impl<V: Vfs> Writer<V> {
     ///
     /// # Errors
     /// If the group was removed.
+    #[doc(hidden)]
     pub fn hard_state(&mut self, group: &Group<V>, hard: &HardState) -> Result<()> {
         self.batches.push(group, changed_vote(&group.status()?, hard).map(Op::Vote));
         self.must_sync = true;
@@ -106,6 +113,7 @@ impl<V: Vfs> Writer<V> {
     ///
     /// # Errors
     /// If the group was removed.
+    #[doc(hidden)]
     pub fn entries(&mut self, group: &Group<V>, entries: &[Entry]) -> Result<Option<u64>> {
         let Some(first) = entries.first() else { return Ok(None) };
         group.status()?;
@@ -127,9 +135,8 @@ impl<V: Vfs> Writer<V> {
 
     /// Adds the index up to which the state machine is **durable**, and the configuration as of that index.
     ///
-    /// After a restart, [`Group::applied`] and `initial_state` return them, so raft delivers only later entries. A state
-    /// machine in another store may be further along after a crash: pass its own index to [`Group::resume_at`], or apply
-    /// entries idempotently. It may also be behind a peer's snapshot: check [`Group::must_load_snapshot`].
+    /// The store then relies on that state: it may drop entries up to the index, and [`Group::start`] refuses a state
+    /// machine that is behind it, unless the stored snapshot is not.
     ///
     /// Index 0 gives a new group its first configuration without a snapshot.
     ///
@@ -254,11 +261,12 @@ pub struct Written<V: Vfs = OsVfs> {
 impl<V: Vfs> Written<V> {
     /// Whether any of the writes must be durable before raft continues.
     #[must_use]
+    #[doc(hidden)]
     pub fn must_sync(&self) -> bool {
         self.must_sync
     }
 
-    /// Waits until the writes are durable. If none of them [must be](Self::must_sync), it returns at once and they
+    /// Waits until the writes are durable. If raft needs none of them to be, it returns at once and they
     /// become durable with the next fsync ([`Ticket::defer`]).
     ///
     /// # Errors

@@ -30,6 +30,7 @@ impl Backup {
     /// # Errors
     /// [`Error::Damaged`] or [`Error::Snapshot`] if it does not. The copy may be bad, or the store's file may
     /// be corrupt or have been recycled during the copy.
+    #[doc(hidden)]
     pub fn check(&self, path: &str, copy: &BackupFile) -> Result<()> {
         self.check_copy(path, copy).inspect_err(|e| self.observe(e))
     }
@@ -39,6 +40,7 @@ impl Backup {
     ///
     /// # Errors
     /// As [`Backup::check`], if the copy differs from the store's file or the file has been recycled.
+    #[doc(hidden)]
     pub fn check_or_carry(&self, path: &str, copy: &BackupFile) -> Result<bool> {
         let Err(error) = self.check_copy(path, copy) else { return Ok(true) };
         if !self.is_cause_of(&error, path, copy)? {
@@ -52,7 +54,7 @@ impl Backup {
     }
 
     /// The entries and snapshots that are known to be corrupt or missing: those that an open of the store reports, and those
-    /// that [`Backup::check_or_carry`] has found since. Each blocks only its own group after a restore.
+    /// that copying has found since. Each blocks only its own group after a restore.
     #[must_use]
     pub fn lost(&self) -> Vec<Lost> {
         let mut all: BTreeSet<_> = lock(&self.found).clone();
@@ -128,6 +130,7 @@ impl Backup {
     ///
     /// # Errors
     /// [`Error::Corrupt`], which lists what is lost.
+    #[doc(hidden)]
     pub fn check_lost(&self) -> Result<()> {
         if self.view.report.lost.is_empty() { Ok(()) } else { Err(lacks(&self.view.report)) }
     }

@@ -26,6 +26,7 @@ impl Backup {
     /// an earlier or later backup of the same store. The newest segment is never replaced. `None` if none of them helps.
     ///
     /// It reads this backup's copy of each file in `others`, so leave out those that are known to be intact.
+    #[doc(hidden)]
     pub fn completed_from(&self, others: &BTreeMap<String, BackupFile>) -> Result<Option<Self>> {
         let mut files = self.files.clone();
         let mut best = match self.take_snapshot_files(others, &mut files) {

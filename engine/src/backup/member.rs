@@ -20,12 +20,14 @@ impl Backup {
     ///
     /// # Errors
     /// [`Error::MemberBehind`] if the member is being resynced.
+    #[doc(hidden)]
     pub fn of_member(dir: impl AsRef<Path>) -> Result<Self> {
         Self::of_directory(DynVfs::at(dir.as_ref()), true)
     }
 
     /// Why the backup may lack acknowledged writes: it was taken from a member of a mirror, or nothing confirms some entries.
     #[must_use]
+    #[doc(hidden)]
     pub fn caveat(&self) -> Option<&'static str> {
         crate::types::caveat::join(self.caveat, self.view.report.doubt())
     }

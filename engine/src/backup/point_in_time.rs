@@ -79,6 +79,7 @@ impl Bookmark {
 
 impl Backup {
     /// Returns the bookmark of this backup's last durable position.
+    #[doc(hidden)]
     pub fn bookmark(&self) -> Result<Bookmark> {
         let fact = self.newest();
 
@@ -93,6 +94,7 @@ impl Backup {
     }
 
     /// Compares this backup with an earlier one of the same store. Reads the segments written since then.
+    #[doc(hidden)]
     pub fn since(&self, earlier: &Bookmark) -> Result<Continuity> {
         if self.position().0 < earlier.position || self.newest().id.0 < earlier.segment {
             return Ok(Continuity::Diverged);
@@ -124,6 +126,7 @@ impl Backup {
     /// # Errors
     /// [`Error::NotInBackup`] if the backups do not cover the position, or if neither has a snapshot from
     /// that time.
+    #[doc(hidden)]
     pub fn rewind(
         &self,
         position: Position,

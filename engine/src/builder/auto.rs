@@ -7,57 +7,53 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use super::{Builder, Guard};
+use super::plan::{Location, Opened, Plan};
 use crate::engine::RawEngine;
 use crate::engine::directory::{check_unused, clear_if_blank, clear_if_never_opened};
 use crate::engine::guard::GuardHold;
-use crate::engine::staging::Staging;
+use crate::metadata::guard::Guard;
+use crate::metadata::migration::Role;
 use crate::types::error::{Error, Result};
 use crate::types::options::CreateOptions;
-use crate::types::report::RecoveryReport;
 use crate::vfs::DynVfs;
 
 /// Log filters of applications match this released name.
 const LOG_TARGET: &str = "seawall::engine::builder::auto";
 
-type Opened = (RawEngine, RecoveryReport);
-
-impl Builder {
-    pub(crate) fn open_auto_at(&self, dir: &Path, options: &CreateOptions) -> Result<Opened> {
-        if Staging::is_source(dir) {
+impl Plan<'_> {
+    /// Opens the store, and creates it first if there is none.
+    pub(crate) fn open_auto(mut self, options: &CreateOptions) -> Result<Opened> {
+        self.settings.options.expect = Some((options.cluster, options.node));
+        if self.location.find(Role::Source)?.is_some() {
             // No supervisor will run on it, and the copy would not inherit the guard file's objection.
-            return self
-                .clone()
-                .adjust_options(|it| it.expect = Some((options.cluster, options.node)))
-                .open_at(dir);
+            return self.open();
         }
-        let this = Self { supervised: false, ..self.with_guard_for(dir) };
-        if self.supervised && this.guard_file.is_none() {
+        if std::mem::take(&mut self.lacks_guard) {
             tracing::warn!(
                 target: LOG_TARGET,
                 "no guard file can be written next to the store, so only its peers can notice an old or missing one"
             );
         }
-        let create = |builder: &Self, options: &CreateOptions| builder.create_at(dir, options).map(drop);
         let is_unused = |dir: &Path| !dir.exists() || check_unused(&DynVfs::at(dir)).is_ok();
-        if this.options.mirror.as_ref().is_some_and(|mirror| is_unused(dir) && is_unused(&mirror.dir)) {
-            create(&this.without_guard_if(true), &CreateOptions { replacement: true, ..options.clone() })?;
+        if let (Location::Directory(first), Some(second)) = (&self.location, &self.settings.options.mirror)
+            && is_unused(first)
+            && is_unused(&second.dir)
+        {
+            self.create_replacement(options)?;
         }
-        this.start(&DynVfs::at(dir), options, create, |builder| builder.open_at(dir))
+        self.start(options)
     }
 
-    pub(crate) fn open_auto_raw(&self, vfs: DynVfs, options: &CreateOptions) -> Result<Opened> {
-        let create = |builder: &Self, options: &CreateOptions| builder.create_raw(&vfs, options).map(drop);
-        self.start(&vfs, options, create, |builder| builder.open_raw(vfs.clone()))
+    fn without_guard(&self) -> Self {
+        self.clone().with_guard_file(None)
     }
 
-    fn start(
-        &self,
-        vfs: &DynVfs,
-        options: &CreateOptions,
-        create: impl Fn(&Self, &CreateOptions) -> Result<()>,
-        open: impl Fn(&Self) -> Result<Opened>,
-    ) -> Result<Opened> {
+    fn create_replacement(&self, options: &CreateOptions) -> Result<()> {
+        self.without_guard().create(&CreateOptions { replacement: true, ..options.clone() }).map(drop)
+    }
+
+    fn start(&self, options: &CreateOptions) -> Result<Opened> {
+        let vfs = &self.location.vfs();
         let guard = self.guard().inspect_err(warn_of_guard);
         // The store was put back from an old copy, and the only record of the newer one is corrupt or cannot be read now.
         let is_unknown = match &guard {
@@ -67,31 +63,33 @@ impl Builder {
                 .check_readable((options.cluster, options.node))
                 .inspect_err(warn_of_guard)
                 .is_err(),
-            Err(_) => self.guard_file.as_deref().is_some_and(may_be_file),
+            Err(_) => self.guard_path().is_some_and(may_be_file),
         };
         let guard = guard.ok().flatten();
         let is_readable = guard.as_ref().is_some_and(|guard| !guard.records.is_empty());
-        let guarded = Self { only_checks_guard: true, ..self.without_guard_if(!is_readable) }
-            .adjust_options(|it| it.expect = Some((options.cluster, options.node)));
-        let unguarded = guarded.without_guard_if(true);
+        let unguarded = self.without_guard();
+        let guarded =
+            if is_readable { Self { only_checks_guard: true, ..self.clone() } } else { unguarded.clone() };
         let mut is_refused = false;
-        let (mut engine, report) = match open(&guarded) {
+        let (mut engine, report) = match guarded.open() {
             Err(Error::NotAStore { .. } | Error::CreationIncomplete) => {
                 clear_if_never_opened(vfs);
-                create(&unguarded, &CreateOptions { replacement: true, ..options.clone() })?;
-                open(&unguarded)?
+                self.create_replacement(options)?;
+                unguarded.open()?
             }
             // The node has waited on an empty volume, and the others have founded a new cluster since.
             Err(Error::WrongIdentity { found, .. })
-                if found.node == options.node && self.options.mirror.is_none() && clear_if_blank(vfs) =>
+                if found.node == options.node
+                    && self.settings.options.mirror.is_none()
+                    && clear_if_blank(vfs) =>
             {
-                create(&unguarded, &CreateOptions { replacement: true, ..options.clone() })?;
-                open(&unguarded)?
+                self.create_replacement(options)?;
+                unguarded.open()?
             }
             // The guard file's watermark makes a copy of a running store look corrupt.
             Err(Error::RolledBack { .. } | Error::Guard { .. } | Error::Corrupt { .. }) if is_readable => {
                 is_refused = true;
-                open(&unguarded)?
+                unguarded.open()?
             }
             opened => opened?,
         };
@@ -167,7 +165,7 @@ mod tests {
         let (dir, file) = (root.path().join("store"), root.path().join("store.guard"));
         let builder = crate::Engine::builder().supervised();
         let options = CreateOptions { segment_bytes: 128 << 10, ..CreateOptions::new(7, 1) };
-        let start = || builder.open_auto_at(&dir, &options).unwrap().0;
+        let start = || Plan::new(&builder, Location::Directory(&dir)).open_auto(&options).unwrap().0;
         assert!(!start().does_guard_object());
         for is_store_lost in [false, true] {
             std::fs::write(&file, [0; 1536]).unwrap();

@@ -1,4 +1,4 @@
-//! Refuses the votes and entries of the groups that were stale when the store was opened, whether or not they have a supervisor.
+//! Refuses the votes and entries of the groups that are stale or have diverged, whether or not they have a supervisor.
 //!
 //! A node finds that its volume was reverted, and is restarted with a build that has no supervisor. It has still forgotten votes.
 
@@ -25,7 +25,7 @@ pub(crate) struct Gate {
 }
 
 impl Gate {
-    pub(super) fn add(&self, group: GroupId, incarnation: Incarnation) {
+    pub(crate) fn close(&self, group: GroupId, incarnation: Incarnation) {
         lock(&self.groups).insert(group, Held { incarnation, is_open: false });
         self.holds_any.store(true, Ordering::SeqCst);
     }

@@ -1,48 +1,41 @@
-//! The directories in which a migration of this process is building a copy.
+//! What `seawall-migrate` needs from the engine while it builds a copy of a store.
 //!
 //! The application opens the copy with the node's usual settings. But it is not the node's store yet, and may be discarded, so
 //! the guard file checks it and does not record it.
 
-use std::collections::BTreeMap;
+use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use seawall_format::types::Epoch;
 
 use super::RawEngine;
 use crate::inspect::identify;
+use crate::metadata::migration::{self, Role};
 use crate::metadata::{audit_log, highwater, identity};
 use crate::recovery::{self, Conditions, Examined};
 use crate::types::error::{Error, Result};
 use crate::types::options::Options;
-use crate::vfs::DynVfs;
+use crate::vfs::{DynFile, DynVfs};
 
-struct Migration {
+/// Marks the source and the copy of a migration, until it is dropped or the process ends.
+pub struct Staging {
     source: PathBuf,
-    extends_store: bool,
-    /// The copy need not be readable by a release without application records.
-    allows_records: bool,
+    copy: PathBuf,
+    locks: Vec<DynFile>,
 }
-
-static DIRECTORIES: Mutex<BTreeMap<PathBuf, Migration>> = Mutex::new(BTreeMap::new());
-
-fn directories() -> MutexGuard<'static, BTreeMap<PathBuf, Migration>> {
-    DIRECTORIES.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Keeps guard files from recording a directory, until it is dropped.
-#[derive(Debug)]
-pub struct Staging(PathBuf);
 
 impl Staging {
-    /// Registers the paths that the application will be asked to open.
-    #[must_use]
-    pub fn new(source: &Path, dir: &Path, extends_store: bool) -> Self {
-        directories().insert(
-            dir.to_owned(),
-            Migration { source: source.to_owned(), extends_store, allows_records: true },
-        );
-        Self(dir.to_owned())
+    /// The extension that the path of a copy must have.
+    pub const EXTENSION: &str = migration::STAGING;
+
+    /// Marks the paths that the application will be asked to open. The caller keeps other migrations away from both.
+    pub fn new(source: &Path, copy: &Path, extends_store: bool) -> Result<Self> {
+        migration::clear(source, copy)?;
+        let mut staging = Self { source: source.to_owned(), copy: copy.to_owned(), locks: Vec::new() };
+        staging.locks.push(migration::lock(source, Role::Source)?);
+        let role = if extends_store { Role::ExtendedCopy } else { Role::NewCopy };
+        staging.locks.push(migration::lock(copy, role)?);
+        Ok(staging)
     }
 
     /// If the source has cut a write that may have been acknowledged, makes the closed copy wait for its peers as the source would.
@@ -58,34 +51,14 @@ impl Staging {
         engine.close()
     }
 
-    pub(crate) fn contains(dir: &Path) -> bool {
-        directories().keys().any(|staging| dir.starts_with(staging))
-    }
-
-    pub(crate) fn is_source(dir: &Path) -> bool {
-        directories().values().any(|it| dir.starts_with(&it.source))
-    }
-
-    pub(crate) fn forbid_records(dir: &Path) {
-        for (staging, migration) in directories().iter_mut() {
-            migration.allows_records &= !dir.starts_with(staging);
-        }
-    }
-
-    pub(crate) fn allows_records(dir: &Path) -> bool {
-        directories().iter().all(|(staging, it)| it.allows_records || !dir.starts_with(staging))
-    }
-
-    /// Whether a store that is created there only shows the node's id, and is then replaced by a copy of the existing one.
-    pub(crate) fn extends_store(dir: &Path) -> bool {
-        directories().iter().any(|(staging, it)| it.extends_store && dir.starts_with(staging))
+    pub(crate) fn allows_records(copy: &Path) -> bool {
+        migration::allows_records(copy)
     }
 
     /// Fails if the guard file refuses the copy. Any other error is left to the open.
-    pub(crate) fn check(dir: &Path, conditions: Conditions<'_>) -> Result<()> {
-        let vfs = DynVfs::at(dir);
-        let checked = identity::lock(&vfs).and_then(|(_lock, found)| {
-            let look = recovery::read(&vfs, &found, conditions)?;
+    pub(crate) fn check(vfs: &DynVfs, conditions: Conditions<'_>) -> Result<()> {
+        let checked = identity::lock(vfs).and_then(|(_lock, found)| {
+            let look = recovery::read(vfs, &found, conditions)?;
             if look.facts.epoch == Epoch(1) {
                 // It has just been created.
                 return Ok(());
@@ -97,8 +70,19 @@ impl Staging {
     }
 }
 
+impl fmt::Debug for Staging {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Staging")
+            .field("source", &self.source)
+            .field("copy", &self.copy)
+            .finish_non_exhaustive()
+    }
+}
+
 impl Drop for Staging {
     fn drop(&mut self) {
-        directories().remove(&self.0);
+        self.locks.clear();
+        // A file that remains has no effect without its lock.
+        drop(migration::clear(&self.source, &self.copy));
     }
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use seawall_format::types::GroupId;
 
 use super::{RawEngine, Shared};
-use crate::state::generation::stale_groups;
+use crate::state::generation::{has_diverged, stale_groups};
 use crate::types::error::Result;
 
 impl RawEngine {
@@ -15,10 +15,15 @@ impl RawEngine {
             .read(|state| stale_groups(state.groups.iter().map(|(id, group)| (*id, &group.state))))
     }
 
-    pub(super) fn hold_stale_groups(&self) {
-        for (id, group) in self.stale_groups().into_iter().filter_map(|id| Some((id, self.group(id).ok()?))) {
-            self.gate.add(id, group.incarnation);
-        }
+    /// Closes the gate for each group whose records show that it may not vote.
+    pub(super) fn hold_groups(&self) {
+        let stale = self.stale_groups();
+        let held: Vec<_> = self.shared.queue.read(|state| {
+            let groups = state.groups.iter().map(|(id, group)| (*id, &group.state));
+            let held = groups.filter(|(id, group)| stale.binary_search(id).is_ok() || has_diverged(group));
+            held.map(|(id, group)| (id, group.incarnation)).collect()
+        });
+        held.into_iter().for_each(|(id, incarnation)| self.gate.close(id, incarnation));
     }
 
     pub(crate) fn is_marked_stale(&self) -> bool {

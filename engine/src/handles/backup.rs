@@ -8,11 +8,13 @@ use crate::vfs::{DynVfs, Vfs};
 
 impl Backup {
     /// Like [`Backup::of`], on any file system.
+    #[doc(hidden)]
     pub fn of_vfs<V: Vfs>(vfs: V) -> Result<Self> {
         Self::of_directory(DynVfs::new(vfs), false)
     }
 
     /// Like [`Backup::write_to`], on any file system.
+    #[doc(hidden)]
     pub fn write_in<V: Vfs>(
         &self,
         vfs: &V,

@@ -63,6 +63,7 @@ impl<V: Vfs> Salvage<V> {
     }
 
     /// Like [`Salvage::of`], on any file system.
+    #[doc(hidden)]
     pub fn of_vfs(vfs: V) -> Result<Self> {
         RawSalvage::of(DynVfs::new(vfs)).map(Self::new)
     }
@@ -98,6 +99,7 @@ impl<V: Vfs> Salvage<V> {
     }
 
     /// Like [`Salvage::write_to`], on any file system.
+    #[doc(hidden)]
     pub fn write_in<T: Vfs>(&self, vfs: &T, progress: &dyn Fn(u64, u64)) -> Result<SalvageReport> {
         self.raw.write_in(&DynVfs::new(vfs.clone()), progress)
     }
@@ -141,6 +143,7 @@ impl Founding<OsVfs> {
     ///
     /// # Errors
     /// [`Error::InvalidOption`] if there is no candidate, or they belong to different clusters or histories.
+    #[doc(hidden)]
     pub fn compare(candidates: &[SalvageReport]) -> Result<Comparison> {
         RawFounding::compare(candidates)
     }
@@ -152,6 +155,7 @@ impl<V: Vfs> Founding<V> {
     }
 
     /// Like [`Founding::of`], on any file system.
+    #[doc(hidden)]
     pub fn of_vfs(vfs: V, cluster: u64) -> Result<Self> {
         RawFounding::of(DynVfs::new(vfs), cluster).map(Self::new)
     }
@@ -189,6 +193,7 @@ impl<V: Vfs> Founding<V> {
     /// # Errors
     /// As [`Founding::dry_run`] and [`Salvage::write_to`]. After a crash, the directory is unchanged or complete, or opening it
     /// fails with [`Error::CreationIncomplete`].
+    #[doc(hidden)]
     pub fn write_in<T: Vfs>(
         &self,
         vfs: &T,

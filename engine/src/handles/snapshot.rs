@@ -64,7 +64,7 @@ impl<V: Vfs> io::Write for SnapshotWriter<'_, V> {
 }
 
 /// Streams a snapshot through [`io::Read`], or without a copy through [`io::BufRead`]. Each chunk is verified
-/// before it is returned. A read error wraps a [`SnapshotFault`] and does not advance the reader.
+/// before it is returned. A read error names the file and its fault, and does not advance the reader.
 pub struct SnapshotReader<V: Vfs> {
     pub(super) raw: RawSnapshotReader,
     vfs: Erased<V>,
@@ -79,12 +79,14 @@ impl<V: Vfs> SnapshotReader<V> {
     ///
     /// # Errors
     /// If the manifest is missing, unreadable, corrupt, too new or from another store.
+    #[doc(hidden)]
     pub fn open(vfs: &V, identity: &Identity, digest: Digest) -> Result<Self, SnapshotFault> {
         RawSnapshotReader::open(&DynVfs::new(vfs.clone()), identity, digest).map(Self::new)
     }
 
     /// Loads and verifies chunks ahead of the reader on this many threads. Each uses memory for three chunks.
     #[must_use]
+    #[doc(hidden)]
     pub fn on_threads(self, threads: usize) -> Self {
         Self::new(self.raw.on_threads(threads))
     }
@@ -94,6 +96,7 @@ impl<V: Vfs> SnapshotReader<V> {
     ///
     /// # Errors
     /// Those of [`open`](Self::open), and `Missing` if the snapshot is no longer referenced.
+    #[doc(hidden)]
     pub fn open_pinned(
         vfs: &V,
         identity: &Identity,
@@ -111,12 +114,14 @@ impl<V: Vfs> SnapshotReader<V> {
 
     /// The group that the snapshot belongs to.
     #[must_use]
+    #[doc(hidden)]
     pub fn group(&self) -> GroupId {
         self.raw.group()
     }
 
     /// The group's incarnation, which distinguishes it from removed groups with the same ID.
     #[must_use]
+    #[doc(hidden)]
     pub fn incarnation(&self) -> Incarnation {
         self.raw.incarnation()
     }
@@ -141,12 +146,14 @@ impl<V: Vfs> SnapshotReader<V> {
 
     /// The snapshot's metadata.
     #[must_use]
+    #[doc(hidden)]
     pub fn spec(&self) -> &SnapshotSpec {
         self.raw.spec()
     }
 
     /// The chunks, in order.
     #[must_use]
+    #[doc(hidden)]
     pub fn chunks(&self) -> &[ChunkRef] {
         self.raw.chunks()
     }

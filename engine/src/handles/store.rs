@@ -24,30 +24,36 @@ pub struct Store<V: Vfs = OsVfs> {
 }
 
 impl Store<OsVfs> {
-    /// Opens a store read-only. This works concurrently with a writer, and on a read-only mount.
+    /// Opens a store read-only. This works concurrently with a writer, and on a read-only mount. Lost data is listed in the
+    /// report, and is not an error.
     pub fn open_read_only(dir: impl AsRef<Path>) -> Result<(Self, RecoveryReport)> {
         Self::open_read_only_in(OsVfs::at(dir))
     }
 
     /// The audit log of the store in a directory: see [`Store::evidence_in`].
+    #[doc(hidden)]
     pub fn evidence(dir: impl AsRef<Path>) -> Result<Evidence> {
         Self::evidence_in(&OsVfs::at(dir))
     }
 
-    /// The memberships of the store in a directory: see [`Store::memberships_in`].
+    /// Lists the memberships of all snapshots, then those of all entries in log order. This works even if the store cannot
+    /// be opened, but no entry is then reported as durable. What cannot be read is skipped, unless the cause is a lack of
+    /// file descriptors.
     pub fn memberships(dir: impl AsRef<Path>) -> Result<Vec<Membership>> {
         Self::memberships_in(&OsVfs::at(dir))
     }
 
     /// Like [`Store::memberships`], and also returns an error for each part of the store that cannot be read and may have
     /// held more.
+    #[doc(hidden)]
     pub fn memberships_and_gaps(dir: impl AsRef<Path>) -> Result<(Vec<Membership>, Vec<Error>)> {
         RawStore::list_memberships(&DynVfs::at(dir.as_ref()))
     }
 }
 
 impl<V: Vfs> Store<V> {
-    /// Like [`Store::open_read_only`], on any file system. Lost data is listed in the report, and is not an error.
+    /// Like [`Store::open_read_only`], on any file system.
+    #[doc(hidden)]
     pub fn open_read_only_in(vfs: V) -> Result<(Self, RecoveryReport)> {
         let (raw, report) = RawStore::open(&DynVfs::new(vfs))?;
         Ok((Self { raw, vfs: PhantomData }, report))
@@ -55,12 +61,14 @@ impl<V: Vfs> Store<V> {
 
     /// The format features that the store has.
     #[must_use]
+    #[doc(hidden)]
     pub fn features(&self) -> Vec<Feature> {
         self.raw.features()
     }
 
     /// Whether the store is still in the format of release 948f855, so that a writable open would upgrade it.
     #[must_use]
+    #[doc(hidden)]
     pub fn needs_upgrade(&self) -> bool {
         self.raw.needs_upgrade()
     }
@@ -73,18 +81,21 @@ impl<V: Vfs> Store<V> {
 
     /// Whether it was created as a [replacement](crate::CreateOptions::replacement).
     #[must_use]
+    #[doc(hidden)]
     pub fn is_replacement(&self) -> bool {
         self.raw.is_replacement()
     }
 
     /// The alignment unit and the segment size in bytes.
     #[must_use]
+    #[doc(hidden)]
     pub fn sizes(&self) -> (u32, u64) {
         self.raw.sizes()
     }
 
     /// The recovery report of this open.
     #[must_use]
+    #[doc(hidden)]
     pub fn report(&self) -> &RecoveryReport {
         self.raw.report()
     }
@@ -102,6 +113,7 @@ impl<V: Vfs> Store<V> {
 
     /// As [`Engine::stale_groups`](crate::Engine::stale_groups).
     #[must_use]
+    #[doc(hidden)]
     pub fn stale_groups(&self) -> Vec<GroupId> {
         self.raw.stale_groups()
     }
@@ -116,6 +128,7 @@ impl<V: Vfs> Store<V> {
     }
 
     /// The term of an entry in the log, or of the last compacted entry.
+    #[doc(hidden)]
     pub fn term(&self, group: GroupId, index: Index) -> Result<Term> {
         self.raw.term(group, index)
     }
@@ -130,37 +143,39 @@ impl<V: Vfs> Store<V> {
     ///
     /// Where acknowledged frames are destroyed, the iterator yields [`Error::Damaged`] and then continues after them.
     /// It skips a segment that a concurrent writer recycles before it is read, with any entries that were live at the open.
+    #[doc(hidden)]
     pub fn records(&self) -> Result<Records<V>> {
         Ok(Records { raw: self.raw.records()?, vfs: PhantomData })
     }
 
     /// Verifies every frame, footer and snapshot and the identity file, and reports each corrupt range.
     /// If it reports none, every entry and snapshot can be read.
+    #[doc(hidden)]
     pub fn verify(&self) -> Result<VerifyReport> {
         self.raw.verify()
     }
 
     /// The value of an [application record](crate::WriteBatch::put_record) when the store was opened. It may be
-    /// outdated if the [report](Store::report) lists a loss.
+    /// outdated if the open's report lists a loss.
     pub fn record(&self, group: GroupId, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
         self.raw.record(group, key.as_ref())
     }
 
     /// The keys and values of the application records whose keys start with `prefix`, in ascending order of key, like
-    /// [`Engine::records`](crate::Engine::records). [`Store::records`] lists the log instead.
+    /// [`Engine::records`](crate::Engine::records).
     pub fn group_records(&self, group: GroupId, prefix: impl AsRef<[u8]>) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
         self.raw.group_records(group, prefix.as_ref())
     }
 
     /// The audit log, which records changes to stored data other than appends. This works even if the store cannot be
     /// opened. Corruption of the audit log is reported in the result.
+    #[doc(hidden)]
     pub fn evidence_in(vfs: &V) -> Result<Evidence> {
         RawStore::evidence(&DynVfs::new(vfs.clone()))
     }
 
-    /// Lists the memberships of all snapshots, then those of all entries in log order. This works even if the store cannot
-    /// be opened, but no entry is then reported as durable. What cannot be read is skipped, unless the cause is a lack of
-    /// file descriptors: see [`Store::memberships_and_gaps`].
+    /// Like [`Store::memberships`], on any file system.
+    #[doc(hidden)]
     pub fn memberships_in(vfs: &V) -> Result<Vec<Membership>> {
         let (found, gaps) = RawStore::list_memberships(&DynVfs::new(vfs.clone()))?;
         gaps.into_iter().find(|gap| matches!(gap, Error::OutOfDescriptors { .. })).map_or(Ok(found), Err)

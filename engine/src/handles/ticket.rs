@@ -18,8 +18,7 @@ use crate::vfs::os::OsVfs;
 /// [`on_durable`](Ticket::on_durable), or `.await` the ticket.
 ///
 /// Dropping a ticket does not cancel the batch: a background thread commits it. That thread does not exist with
-/// [`Driver::Caller`](crate::Driver::Caller), where the application has to wait for a ticket or call
-/// [`Engine::begin_flush`](crate::Engine::begin_flush).
+/// [`Driver::Caller`](crate::Driver::Caller), where the application has to wait for a ticket.
 #[must_use = "a crash may lose the batch until the ticket's outcome is `Durable`"]
 pub struct Ticket<V: Vfs = OsVfs> {
     raw: RawTicket,
@@ -33,6 +32,7 @@ impl<V: Vfs> Ticket<V> {
 
     /// The log position of the batch's last record. The batch is durable once the log is durable up to here.
     #[must_use]
+    #[doc(hidden)]
     pub fn position(&self) -> Position {
         self.raw.position()
     }

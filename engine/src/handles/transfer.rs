@@ -36,6 +36,7 @@ impl<V: Vfs> SnapshotSender<V> {
 
     /// The snapshot's group, log id and membership.
     #[must_use]
+    #[doc(hidden)]
     pub fn spec(&self) -> &SnapshotSpec {
         self.raw.spec()
     }
@@ -141,6 +142,7 @@ impl<V: Vfs> Received<V> {
 
     /// The snapshot's group, log id and membership.
     #[must_use]
+    #[doc(hidden)]
     pub fn spec(&self) -> &SnapshotSpec {
         self.raw.spec()
     }

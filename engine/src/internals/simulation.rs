@@ -6,11 +6,11 @@ use std::io;
 use seawall_format::types::Position;
 
 use crate::builder::Builder;
+use crate::builder::plan::{GuardFile, Plan};
 use crate::handles::Engine;
-use crate::handles::builder::erase_places;
+use crate::handles::builder::{file_system, mirror_members};
 use crate::log::Urgency;
 use crate::metadata::audit_log::{Act, Event};
-use crate::metadata::guard::Guard;
 use crate::types::error::Result;
 use crate::types::mirror::Side;
 use crate::types::options::{MergePolicy, RESERVED_SEGMENTS};
@@ -60,13 +60,13 @@ pub fn note_misread<V: Vfs>(engine: &Engine<V>) -> Result<()> {
     engine.raw.shared.audit_log.note(Event::new(Act::Misread, "no file", 0..0))
 }
 
-fn guard_in<V: Vfs>(dir: Option<V>) -> Result<Option<Guard>> {
-    dir.map(|dir| Guard::read(DynVfs::new(dir), GUARD_FILE, GUARD_FILE.into())).transpose()
+fn guard_in<V: Vfs>(dir: Option<V>) -> Option<GuardFile> {
+    dir.map(|dir| GuardFile::Simulated { dir: DynVfs::new(dir), name: GUARD_FILE })
 }
 
 /// Like [`Builder::open_in`], with a guard file in `guard_dir`.
 pub fn open<V: Vfs>(builder: &Builder, guard_dir: Option<V>, vfs: V) -> Result<(Engine<V>, RecoveryReport)> {
-    builder.open_guarded(guard_in(guard_dir)?, DynVfs::new(vfs)).map(Engine::with_report)
+    Plan::new(builder, file_system(vfs)).with_guard_file(guard_in(guard_dir)).open().map(Engine::with_report)
 }
 
 /// Like [`Builder::open_mirrored_in`], with a guard file in `guard_dir`. The handle has the same type as that of [`open`].
@@ -75,7 +75,10 @@ pub fn open_mirrored<V: Vfs>(
     guard_dir: Option<V>,
     members: impl Fn(Side) -> V + Send + Sync + 'static,
 ) -> Result<(Engine<V>, RecoveryReport)> {
-    builder.open_mirror_guarded(guard_in(guard_dir)?, erase_places(members)).map(Engine::with_report)
+    Plan::new(builder, mirror_members(members))
+        .with_guard_file(guard_in(guard_dir))
+        .open()
+        .map(Engine::with_report)
 }
 
 /// Like [`Engine::checkpoint`]. `share` creates [`SHARED`] in both directories, or returns `false` to have every file copied.

@@ -12,7 +12,7 @@ use crate::engine::{NO_MIRROR, RawEngine};
 use crate::recovery::Conditions;
 use crate::types::error::{Error, Result};
 use crate::types::mirror::{Side, SideFault};
-use crate::types::options::{Driver, Options};
+use crate::types::options::Driver;
 use crate::types::report::{RecoveryReport, Repair};
 use crate::vfs::DynVfs;
 use crate::vfs::os::OsVfs;
@@ -29,10 +29,6 @@ impl RawEngine {
             return Err(Error::InvalidOption { option: "mirror", why });
         }
         Self::open_over(Box::new(move |member| DynVfs::at(&dirs[member])), conditions)
-    }
-
-    pub(crate) fn open_mirrored_in(places: Places, options: &Options) -> Result<(Self, RecoveryReport)> {
-        Self::open_over(places, Conditions::of(options))
     }
 
     pub(crate) fn open_over(places: Places, conditions: Conditions<'_>) -> Result<(Self, RecoveryReport)> {

@@ -9,15 +9,17 @@
 //! | `contacts` | which peers a group probes, and whose messages it uses |
 //! | `registry`, `known` | whether this store is the node's current one, and its only running copy |
 //! | `witness` | what a peer's memory of this store shows, and whether to believe it |
-//! | `rejoin` | when a group of an empty or stale store may vote |
+//! | `gate` | whether a group may vote |
+//! | `rejoin`, `tail` | the proofs for an empty or stale store, and for one that may have lost its last write |
+//! | `waits` | how long a silent witness is waited for |
 //! | `review` | whether the peers' histories and memberships let the node go on |
 //! | `repair` | the order of the remedies for corruption, and for a replacement |
 //! | `discard` | whether a corrupt entry can never be committed |
 //! | `replay` | when a replacement applies its log for a corrupt peer |
-//! | `tail` | when a node that may have lost its last write can vote again |
 
 mod contacts;
 mod discard;
+mod gate;
 mod known;
 mod link;
 mod registry;
@@ -27,6 +29,7 @@ mod replay;
 mod review;
 mod store;
 mod tail;
+mod waits;
 mod witness;
 
 mod types;
@@ -41,20 +44,20 @@ use super::configuration::Configuration;
 use super::extension::Notice;
 use super::summary::{Role, Summary};
 use contacts::Contact;
+pub(super) use gate::Hold;
 pub(super) use known::{KnownGroups, KnownStores, Predecessor};
 pub(super) use registry::{Registry, Urgency};
 use repair::Trouble;
 pub(super) use review::Answer;
-pub(super) use store::{Doubt, StoreCore};
+pub(super) use store::StoreCore;
 use tail::Lag;
 pub(super) use types::{Admission, Damage, Facts};
-pub use types::{Directive, Library, Obstacle, Outcome, RaftState, Remedy, Step};
+pub use types::{Change, Directive, Library, Obstacle, Outcome, RaftState, Remedy, Step, Task};
+use waits::{DEFAULT_PEER_WAIT, Waits};
 pub(super) use witness::{Origin, Testimony};
 
 /// The lack of a quorum is logged once it has lasted for this many seconds.
 const QUORUM_SECONDS: u32 = 10;
-/// How long a node that has cut its last write waits for absent peers, unless the application chooses otherwise.
-const DEFAULT_TAIL_SECONDS: u32 = 30;
 const GROUPS_PER_SKIPPED_STEP: usize = 200;
 const MAX_SKIPPED_STEPS: usize = 4;
 
@@ -76,7 +79,9 @@ pub(super) struct GroupCore {
     /// Its last second has begun that round.
     is_pacing: bool,
     seconds_without_quorum: u32,
-    pub(super) tail_seconds: u32,
+    /// For how many seconds it waits for absent voters after a cut write.
+    pub(super) peer_wait: u32,
+    waits: Waits,
     /// The application creates its Raft instance only once.
     pub(super) keeps_raft: bool,
     /// The application is waiting for Raft to be stopped for good.
@@ -93,8 +98,6 @@ pub(super) struct GroupCore {
     is_listed: bool,
     /// The generation of the store in which the group was last seen to be able to vote.
     pub(super) current_in: Option<u64>,
-    /// The second in which a peer first offered a history id that may not be this group's.
-    offered_at: Option<u32>,
     /// A peer has seen this node take part with another replica of the group.
     pub(super) had_earlier_replica: bool,
     /// The next step must hear all peers, even if the group is healthy.
@@ -119,7 +122,8 @@ impl GroupCore {
             round: None,
             is_pacing: false,
             seconds_without_quorum: 0,
-            tail_seconds: DEFAULT_TAIL_SECONDS,
+            peer_wait: DEFAULT_PEER_WAIT,
+            waits: Waits::default(),
             keeps_raft: false,
             is_shutting_down: false,
             published: Notice::GONE,
@@ -130,7 +134,6 @@ impl GroupCore {
             is_listed: false,
             had_earlier_replica: false,
             current_in: None,
-            offered_at: None,
             must_inquire: false,
             has_just_verified: false,
             trouble: None,
@@ -277,7 +280,7 @@ impl GroupCore {
         self.publish(store, facts);
         let is_healthy = self.raft.is_some() && facts.damage.is_none() && !self.is_replaying();
         let step = if is_healthy && !self.must_inquire {
-            self.trouble = None;
+            self.end_trouble();
             let nodes = self.due_probes(store, false);
             if nodes.is_empty() { self.run(store, facts) } else { Step::Probe { nodes, must_wait: false } }
         } else {
@@ -297,7 +300,7 @@ impl GroupCore {
             Step::Done(Directive::Stop) => self.observe(None),
             // The application may run Raft and drop it again before the next step.
             Step::Done(Directive::Start) if self.library.keeps_state_machine() => {
-                self.trouble = None;
+                self.end_trouble();
                 self.kept_applied.get_or_insert(0);
             }
             _ => {}
@@ -305,11 +308,16 @@ impl GroupCore {
         Ok(step)
     }
 
+    fn end_trouble(&mut self) {
+        self.trouble = None;
+        self.waits = Waits { leader: self.waits.leader, ..Waits::default() };
+    }
+
     /// The directive for a group that runs on an intact store.
     fn run(&mut self, store: &mut StoreCore, facts: &Facts) -> Step {
         // The application may have started Raft without waiting for the directive.
         let is_premature =
-            self.must_await_voters(store) || facts.is_stale || store.registry.objection().is_some();
+            self.must_await_voters(store) || facts.is_stale() || store.registry.objection().is_some();
         if is_premature || self.is_shutting_down || self.fence > facts.term || self.must_adopt(facts) {
             return Step::Done(Directive::Stop);
         }

@@ -28,20 +28,67 @@ impl Summary {
             // An earlier release records no terms.
             None => Agreement::Same,
             // An empty log fits any history. A backup or an old copy may be older than any term that was kept for its node.
-            Some(_) if behind.commit < FIRST_ENTRY.0 || behind.is_recovering => Agreement::Same,
-            Some(_) if ahead.has_end_of(behind) => Agreement::Same,
-            // No term is kept for a node that was removed. It takes no part, and must learn of its removal.
-            Some(_)
-                if ahead.members.index >= behind.members.index && !ahead.members.contains(behind.node) =>
-            {
+            Some(_) if behind.commit < FIRST_ENTRY.0 || behind.is_copy_without_quorum(ahead) => {
                 Agreement::Same
             }
+            Some(_) if ahead.has_end_of(behind) => Agreement::Same,
+            // No term is kept for a node that was removed. It takes no part, and must learn of its removal.
+            Some(_) if ahead.has_left_out(behind) => Agreement::Same,
             // The group had no supervisor of this release then, or no room for the record.
             Some(forgotten_to) if forgotten_to < behind.commit => Agreement::Same,
             // A new member passes through all old terms as it catches up.
             Some(_) if ahead.purged <= behind.commit => Agreement::LeftToLog,
             Some(_) => Agreement::Unknown,
         }
+    }
+
+    /// An old copy may merely have forgotten that the other was added.
+    fn has_left_out(&self, other: &Self) -> bool {
+        !self.is_recovering && self.members.index >= other.members.index && !self.members.contains(other.node)
+    }
+
+    /// Whether it is catching up, and cannot have committed anything since it was put back. A backup does not vote. An old copy with
+    /// today's voters would have needed a majority of them, and then the others could not have gone on for so many terms.
+    fn is_copy_without_quorum(&self, ahead: &Self) -> bool {
+        let voters = &self.members.voters;
+        self.is_recovering && (!self.is_barred() || voters.is_empty() || *voters == ahead.members.voters)
+    }
+
+    /// Whether the peer has committed all writes that this log has up to the entry with this index and term.
+    pub(super) fn shares_writes_with(&self, peer: &Self, (index, term): (u64, u64)) -> bool {
+        if self.scope != peer.scope || peer.history.is_none() {
+            return false;
+        }
+        // raft-rs is bootstrapped with a snapshot, whose term the first leader has too.
+        if index < FIRST_ENTRY.0 || (index == FIRST_ENTRY.0 && self.purged == 1) {
+            return self.founded_at.is_none();
+        }
+        // Two pasts may have the same terms, so the entry must also be known to come from the same leadership.
+        let mut leaders = self.leaderships().iter().filter(|it| it.term == term).peekable();
+        self.history == peer.history
+            && peer.terms.iter().any(|&(_, last, theirs)| theirs == term && index <= last)
+            && leaders.peek().is_some()
+            && leaders.all(|own| peer.has_leadership(own))
+    }
+
+    /// Whether this node may replace its log with the peer's.
+    ///
+    /// Two reverted nodes elect a leader and take a snapshot, all before they record that leadership. Their witness starts, and finds
+    /// a longer log with the same terms. So a peer that is stale or accused needs more than that.
+    pub(super) fn may_take_log_of(&self, peer: &Self) -> bool {
+        !peer.is_barred() || self.shares_end_with(peer)
+    }
+
+    /// Whether both have recorded the leadership in which the shorter log ends, or that log is empty.
+    pub(super) fn shares_end_with(&self, peer: &Self) -> bool {
+        let shorter = if self.last <= peer.last { self } else { peer };
+        let end = shorter.extension.as_ref().map(|extension| extension.last).unwrap_or_default();
+        let is_shared = |own: &Leadership| own.term == end.term && peer.has_leadership(own);
+        shorter.last < FIRST_ENTRY.0 || self.leaderships().iter().any(is_shared)
+    }
+
+    fn has_leadership(&self, other: &Leadership) -> bool {
+        self.leaderships().iter().any(|it| it.is_of(other.term, other.leader) && it.id == other.id)
     }
 
     pub(super) fn forgotten_to(&self) -> Option<u64> {
@@ -152,10 +199,7 @@ impl Summary {
     }
 
     pub(super) fn shares_leadership(&self, peer: &Self) -> bool {
-        let is_shared = |own: &Leadership| {
-            peer.leaderships().iter().any(|it| it.is_of(own.term, own.leader) && it.id == own.id)
-        };
-        self.leaderships().iter().any(is_shared)
+        self.leaderships().iter().any(|own| peer.has_leadership(own))
     }
 }
 
@@ -215,6 +259,46 @@ mod tests {
             (Summary { is_recovering: true, ..with(Some(0), &[(2, 19, 1)]) }, Agreement::Same),
         ] {
             assert_eq!([ahead.compare(&behind), behind.compare(&ahead)], [agreement; 2], "{behind:?}");
+        }
+    }
+
+    #[test]
+    fn an_old_copy_that_had_other_voters_needs_a_proof_too() {
+        let with = |is_barred, terms: &[Run]| {
+            let extension = Extension { forgotten_to: Some(80), is_barred, ..Extension::default() };
+            Summary { extension: Some(extension.into()), ..node(1, Role::Stopped, terms) }
+        };
+        let ahead = Summary { purged: 89, ..with(false, &[(90, 99, 9)]) };
+        for (is_stale, voters, agreement) in [
+            (true, &[1, 2, 3][..], Agreement::Same),
+            (true, &[1], Agreement::Unknown),
+            (false, &[1], Agreement::Same),
+        ] {
+            let mut behind = Summary { is_recovering: true, ..with(is_stale, &[(2, 19, 1)]) };
+            behind.members.voters = voters.iter().copied().collect();
+            assert_eq!(behind.compare(&ahead), agreement, "{behind:?}");
+        }
+    }
+
+    #[test]
+    fn a_peer_has_a_write_only_if_its_term_and_its_leadership_show_that() {
+        let with = |history, leaderships: &[Leadership], terms| {
+            let extension = Extension { leaderships: leaderships.into(), ..Extension::default() };
+            Summary { history, extension: Some(extension.into()), ..node(1, Role::Follower, &[terms]) }
+        };
+        let leader = Leadership { index: 2, term: 2, leader: 1, id: 7 };
+        let own = with(Some(1), &[leader], (2, 9, 2));
+        for (peer, has_it) in [
+            (with(Some(1), &[leader], (2, 9, 2)), true),
+            (with(Some(1), &[leader], (2, 8, 2)), false),
+            (with(Some(1), &[leader], (2, 9, 3)), false),
+            (with(Some(1), &[Leadership { id: 8, ..leader }], (2, 9, 2)), false),
+            (with(Some(1), &[], (2, 9, 2)), false),
+            (with(Some(2), &[leader], (2, 9, 2)), false),
+        ] {
+            assert_eq!(own.shares_writes_with(&peer, (9, 2)), has_it, "{peer:?}");
+            assert!(own.shares_writes_with(&peer, (1, 1)));
+            assert!(!with(Some(1), &[], (2, 9, 2)).shares_writes_with(&peer, (9, 2)));
         }
     }
 

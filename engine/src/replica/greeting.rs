@@ -5,6 +5,8 @@ use seawall_format::timeline::Point;
 use seawall_format::types::{Epoch, Position};
 use serde::{Deserialize, Serialize};
 
+use crate::failpoints::capacity;
+
 /// Keeps a list of groups well below the size of a message.
 const MAX_RANGES: usize = 16_000;
 
@@ -84,7 +86,7 @@ impl GroupList {
         ranges.sort_unstable();
         let mut merged: Vec<[u64; 2]> = Vec::new();
         for [first, last] in ranges {
-            let is_full = merged.len() == MAX_RANGES;
+            let is_full = merged.len() == capacity("ranges of groups", 2..=MAX_RANGES);
             match merged.last_mut() {
                 Some([_, end]) if is_full || first <= end.saturating_add(1) => *end = last.max(*end),
                 _ => merged.push([first, last]),

@@ -6,6 +6,9 @@
 //!
 //! The id is an application record: eight little-endian bytes and, on a founder, eight more with the index of its first
 //! membership entry.
+//!
+//! A replica that has left the others' history with only blank entries *retracts* its log. Until a snapshot has replaced that, its
+//! record is [`DIVERGED`], followed by the others' id and the log's last index, or 0 while Raft may still be running. So an earlier release does not use the log either.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -43,17 +46,32 @@ impl History {
         hash.0.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes)).max(DIVERGED + 1)
     }
 
-    fn field(engine: &RawEngine, group: GroupId, nth: usize) -> Option<u64> {
-        let value = engine.record(group, HISTORY_KEY).ok()??;
-        value.get(8 * nth..)?.first_chunk().map(|bytes| u64::from_le_bytes(*bytes))
+    fn fields(engine: &RawEngine, group: GroupId) -> Vec<u64> {
+        let value = engine.record(group, HISTORY_KEY).ok().flatten().unwrap_or_default();
+        value.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect()
     }
 
     pub(super) fn founded_at(engine: &RawEngine, group: GroupId) -> Option<Index> {
-        Self::field(engine, group, 1).map(Index)
+        match Self::fields(engine, group)[..] {
+            [id, index, ..] if id != DIVERGED => Some(Index(index)),
+            _ => None,
+        }
+    }
+
+    /// The recorded end of a log that is retracted.
+    pub(super) fn retracted_to(engine: &RawEngine, group: GroupId) -> Option<u64> {
+        match Self::fields(engine, group)[..] {
+            [DIVERGED, _, last] => Some(last),
+            _ => None,
+        }
     }
 
     pub(super) fn id(&self, engine: &RawEngine, group: GroupId) -> Option<u64> {
-        self.in_memory().or_else(|| Self::field(engine, group, 0))
+        match (self.in_memory(), &Self::fields(engine, group)[..]) {
+            (Some(DIVERGED), _) => Some(DIVERGED),
+            (_, [DIVERGED, id, _]) => Some(*id),
+            (in_memory, stored) => in_memory.or(stored.first().copied()),
+        }
     }
 
     pub(super) fn in_memory(&self) -> Option<u64> {
@@ -67,7 +85,10 @@ impl History {
     /// Takes `offered` unless the replica has an id, and returns the id. Submits its record if that has not succeeded yet,
     /// which is then durable before any later entry.
     pub(super) fn adopt(&self, engine: &RawEngine, group: GroupId, offered: Option<u64>) -> Option<u64> {
-        let stored = Self::field(engine, group, 0);
+        let stored = match Self::fields(engine, group)[..] {
+            [DIVERGED, _, _] => return self.id(engine, group),
+            ref fields => fields.first().copied(),
+        };
         let id = {
             let mut own = lock(&self.id);
             *own = own.or(stored).or(offered.filter(|id| *id != DIVERGED));
@@ -98,6 +119,13 @@ impl History {
         }
     }
 
+    /// Ends a retraction. Durable on return.
+    pub(super) fn resume(&self, engine: &RawEngine, group: GroupId) -> Result<()> {
+        let Some(id) = self.id(engine, group) else { return Ok(()) };
+        *lock(&self.id) = Some(id);
+        Self::store(engine, group, &[id])
+    }
+
     /// Writes the record. Durable on return.
     pub(crate) fn store(engine: &RawEngine, group: GroupId, fields: &[u64]) -> Result<()> {
         engine.await_durable(&engine.write_timeout(Self::batch(group, fields), Duration::MAX)?)
@@ -113,7 +141,7 @@ impl History {
         engine.await_or_defer(ticket)
     }
 
-    fn batch(group: GroupId, fields: &[u64]) -> WriteBatch {
+    pub(super) fn batch(group: GroupId, fields: &[u64]) -> WriteBatch {
         let mut batch = WriteBatch::new();
         batch.put_record(
             group,

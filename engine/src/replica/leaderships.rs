@@ -7,6 +7,7 @@ use seawall_format::record::{put_varint, take_varint};
 use serde::{Deserialize, Serialize};
 
 use super::terms::Terms;
+use crate::failpoints::capacity;
 
 /// The record that holds them, as four varints each.
 pub(crate) const KEY: &[u8] = b"seawall/history/leaders";
@@ -55,7 +56,7 @@ pub(super) fn merge(own: &[Leadership], others: &[Leadership], terms: &Terms) ->
     all.sort_by_key(|it| (it.term, it.leader, !it.has_committed(), it.index));
     all.dedup_by_key(|it| (it.term, it.leader));
     let mut older = Vec::new();
-    while all.len() > KEPT {
+    while all.len() > capacity("leaderships", 4..=KEPT) {
         // A series of fruitless elections must not displace those that have committed.
         let fruitless = all[..all.len() - 1].iter().position(|it| !it.has_committed());
         older.push(all.remove(fruitless.unwrap_or(0)));

@@ -57,7 +57,8 @@ impl fmt::Display for Objection {
             ),
             Self::Unlisted => write!(
                 f,
-                "the store is empty; waiting for a cluster to add this node. To begin one, list this node among the members"
+                "the store is empty; waiting for a cluster to add this node. To begin one, list this node among the members, \
+                 or delete its directory and guard file and start it as a new cluster"
             ),
             Self::OtherMembers { peer, members } => {
                 write!(f, "node {peer} has other first members, {members:?}; give all nodes the same list")

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::configuration::{Configuration, is_majority};
-use super::extension::Extension;
+use super::extension::{EntryId, Extension};
 use super::greeting::Greeting;
 use super::pages::MAX_MESSAGE_BYTES;
 
@@ -128,6 +128,19 @@ impl Summary {
 
     pub(super) fn yields(&self) -> bool {
         self.extension.as_ref().is_some_and(|extension| extension.yields)
+    }
+
+    pub(super) fn is_barred(&self) -> bool {
+        self.extension.as_ref().is_some_and(|extension| extension.is_barred)
+    }
+
+    /// The same replica with an empty log, so that no peer judges or takes the entries of a retracted one. `terms` are its witness's.
+    pub(super) fn without_log(mut self, terms: Vec<(u64, u64, u64)>) -> Self {
+        if let Some(extension) = &mut self.extension {
+            extension.last = EntryId::default();
+            extension.purged = EntryId::default();
+        }
+        Self { commit: 0, purged: 0, last: 0, terms, ..self }
     }
 
     pub(super) fn retains_entries(&self) -> bool {

@@ -4,7 +4,6 @@
 //! This is the adapters' interface to the core, and may change in any release. A method touches the disk only if it says so.
 //! The group's lock is taken before the store's, and neither is held during I/O.
 
-mod adoption;
 pub mod deferred;
 mod exchange;
 mod facts;
@@ -12,6 +11,7 @@ pub mod first_members;
 mod histories;
 mod inheritance;
 mod members;
+mod peer;
 mod remedies;
 mod stores;
 mod warnings;
@@ -29,9 +29,10 @@ use seawall_format::types::{
 };
 
 pub use super::configuration::Configuration;
-pub use super::core::{Directive, Library, Obstacle, Outcome, RaftState, Remedy, Step};
-use super::core::{Doubt, GroupCore, StoreCore, Urgency};
+pub use super::core::{Change, Directive, Library, Obstacle, Outcome, RaftState, Remedy, Step, Task};
+use super::core::{GroupCore, Hold, StoreCore, Urgency};
 pub use super::handle::raw;
+use super::history::DIVERGED;
 use super::pages::Pages;
 pub use super::pages::{Assembled, Assembly, ENTRY_BUDGET_BYTES, Envelope, MAX_MESSAGE_BYTES};
 pub use super::window::{Window, entries_per_call};
@@ -41,9 +42,9 @@ use crate::engine::Stopwatch;
 use crate::state::submit::{Op, WriteBatch};
 use crate::sync::{Mutex, lock};
 use crate::types::error::Error;
-pub use adoption::{Adoption, Continuation};
 use facts::Cache;
 pub use inheritance::inherit;
+pub use peer::{Log, Peer, copy_chunks, copy_entries};
 use remedies::SharedRepair;
 use stores::Unrecorded;
 pub use stores::is_stale;
@@ -72,13 +73,16 @@ struct Store {
 impl Store {
     fn of(engine: &RawEngine) -> Arc<Self> {
         engine.supervision(|| {
-            let doubt = engine.has_unconfirmed_cut().then_some(Doubt::Cut);
-            let doubt = doubt.or((!engine.was_closed()).then_some(Doubt::Crash));
+            let doubt = engine.has_unconfirmed_cut().then_some(Hold::Cut);
+            let doubt = doubt.or((!engine.was_closed()).then_some(Hold::Crash));
             // A node stores a term before it acknowledges anything.
             let has_term = |id: &_| engine.vitals(*id, *id).is_ok_and(|it| it.term > 0);
-            let groups: BTreeSet<_> = doubt.iter().flat_map(|_| engine.groups()).filter(has_term).collect();
+            let (groups, mut unvoted): (BTreeSet<_>, BTreeSet<_>) =
+                doubt.iter().flat_map(|_| engine.groups()).partition(has_term);
+            let has_members = |id: &_| engine.vitals(*id, *id).is_ok_and(|it| it.last.index.0 > 0);
+            unvoted.retain(|id| doubt == Some(Hold::Cut) && has_members(id));
             Self {
-                core: Mutex::new(StoreCore::new(stores::load_registry(engine), doubt, groups)),
+                core: Mutex::new(StoreCore::new(stores::load_registry(engine), doubt, groups, unvoted)),
                 repair: SharedRepair::default(),
                 pages: Mutex::default(),
                 is_deleted: false.into(),
@@ -168,10 +172,12 @@ impl Supervised {
         if library == Library::Openraft {
             replica.history.never_block();
         }
+        let store = Store::of(&replica.engine);
+        lock(&store.core).add_group(replica.log);
         Self {
             state: Mutex::new(state),
             sightings_turn: Mutex::default(),
-            store: Store::of(&replica.engine),
+            store,
             initial_last: replica.engine.group(replica.log).map_or(0, |status| status.last.index.0),
             replica,
             incarnation,
@@ -211,7 +217,7 @@ impl Supervised {
     /// Sets how long the group waits for absent peers after a cut write.
     pub fn set_peer_wait(&self, limit: Option<Duration>) {
         let seconds = limit.and_then(|limit| u32::try_from(limit.as_secs()).ok());
-        lock(&self.state).core.tail_seconds = seconds.unwrap_or(u32::MAX);
+        lock(&self.state).core.peer_wait = seconds.unwrap_or(u32::MAX);
     }
 
     /// Reports that the application creates its Raft instance only once.
@@ -348,16 +354,18 @@ impl Supervised {
             drop((store, state));
             return self.next();
         }
+        let was_running = state.core.is_running();
         let step = state.core.next(&mut store, &facts);
-        drop(store);
         let has_diverged = step == Err(Fault::OtherHistory) && state.core.has_diverged();
-        let is_catching_up = matches!(step, Ok(Step::Try(_))) && !state.core.is_running();
-        drop(state);
-        if facts.is_stale {
-            self.replica.engine.gate.set_open(self.replica.log, is_catching_up);
-        } else {
-            self.replica.engine.gate.remove(self.replica.log);
+        // A witness closes the gate after it has raised the generation under this lock, or has marked the group as diverged.
+        let gate = &self.replica.engine.gate;
+        if !facts.is_stale() && self.replica.history.in_memory() != Some(DIVERGED) {
+            gate.remove(self.replica.log);
+        } else if !was_running {
+            gate.close(self.replica.log, self.incarnation);
+            gate.set_open(self.replica.log, matches!(step, Ok(Step::Try(_))));
         }
+        drop((store, state));
         if has_diverged {
             self.replica.mark_diverged();
         }
@@ -460,7 +468,12 @@ impl Supervised {
 
     /// As [`Replica::compaction_limit`]. Touches the disk only to record the end of a term.
     pub fn compaction_limit(&self, wanted: u64) -> u64 {
-        if let Ok(facts) = self.current_facts() {
+        if let Ok(mut facts) = self.current_facts() {
+            // The application may snapshot a new leader's first entry before a step has seen it committed.
+            if let Ok(term) = self.replica.engine.term(self.replica.log, Index(wanted.max(facts.commit))) {
+                facts.commit = wanted.max(facts.commit);
+                facts.commit_term = term.0;
+            }
             self.record_terms(&facts);
         }
         let own = self.with(|core, store| core.outline(store));

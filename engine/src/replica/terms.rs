@@ -8,8 +8,9 @@ use std::cmp::Reverse;
 use seawall_format::record::{put_varint, take_varint};
 
 use super::history::FIRST_ENTRY;
+use crate::failpoints::capacity;
 
-/// The record that holds them, as varints: the history id, [`Terms::forgotten_to`], and three for each run.
+/// The record that holds them, as varints: the history id or 0, [`Terms::forgotten_to`], and three for each run.
 pub(super) const KEY: &[u8] = b"seawall/history/terms";
 /// This many of the newest runs are kept even if no member needs them.
 const NEWEST: usize = 8;
@@ -41,17 +42,27 @@ pub(super) fn join(one: &[Run], other: &[Run]) -> Vec<Run> {
     all
 }
 
+/// The index and the term of each entry of a log that only blank entries follow, newest first. The log has these runs, and ends at
+/// `end`. Both Raft libraries begin each term with a blank entry, so an entry is blank if the one before it is known to have ended a term.
+pub(super) fn since_last_write(runs: &[Run], end: (u64, u64)) -> impl Iterator<Item = (u64, u64)> {
+    std::iter::successors(Some(end), |&(index, term)| {
+        let (_, last, earlier) =
+            runs.iter().find(|(_, last, earlier)| last + 1 == index && *earlier < term)?;
+        Some((*last, *earlier))
+    })
+}
+
 impl Terms {
     /// Adds runs that have ended, and drops those that no member needs. Each member has committed up to `floor`.
     pub(super) fn with(&self, ended: &[Run], floor: u64) -> Self {
         let mut runs = join(&self.runs, ended);
         runs.retain(|(_, last, _)| *last >= FIRST_ENTRY.0);
-        let mut older = runs.split_off(NEWEST.min(runs.len()));
+        let mut older = runs.split_off(capacity("newest terms", 2..=NEWEST).min(runs.len()));
         // A crash may take a member's commit index back into the term before.
         let needed = older.partition_point(|(_, last, _)| *last >= floor);
         let is_lagging = runs.last().is_some_and(|(_, last, _)| *last >= floor);
         let mut dropped = older.split_off((needed + usize::from(is_lagging)).min(older.len()));
-        dropped.extend(older.drain(..older.len().saturating_sub(MAX_OLDER)));
+        dropped.extend(older.drain(..older.len().saturating_sub(capacity("older terms", 6..=MAX_OLDER))));
         runs.extend(older);
         let forgotten_to = dropped.iter().map(|(_, last, _)| *last).fold(self.forgotten_to, u64::max);
         Self { forgotten_to, runs }
@@ -61,19 +72,19 @@ impl Terms {
         self.runs.iter().any(|(.., of_run)| *of_run == term)
     }
 
-    pub(super) fn encode(&self, history: u64) -> Vec<u8> {
+    pub(super) fn encode(&self, history: Option<u64>) -> Vec<u8> {
         let mut bytes = Vec::new();
         let runs = self.runs.iter().flat_map(|&(first, last, term)| [first, last - first, term]);
-        for number in [history, self.forgotten_to].into_iter().chain(runs) {
+        for number in [history.unwrap_or(0), self.forgotten_to].into_iter().chain(runs) {
             put_varint(&mut bytes, number);
         }
         bytes
     }
 
-    /// A record of another history counts as empty.
+    /// A record of another history counts as empty. One from before the group had an id holds in any.
     pub(super) fn decode(history: Option<u64>, mut bytes: &[u8]) -> Self {
         let mut number = || take_varint(&mut bytes);
-        if number() != history {
+        if number().is_none_or(|id| id != 0 && Some(id) != history) {
             return Self::default();
         }
         let forgotten_to = number().unwrap_or(0);
@@ -110,11 +121,22 @@ mod tests {
     }
 
     #[test]
+    fn an_entry_is_blank_only_if_the_end_of_the_term_before_it_is_known() {
+        let last_write = |runs, end| since_last_write(runs, end).last().unwrap();
+        assert_eq!(last_write(&[(9, 9, 5), (8, 8, 3), (2, 7, 2)], (9, 5)), (7, 2));
+        assert_eq!(last_write(&[(8, 9, 3), (2, 7, 2)], (9, 3)), (9, 3));
+        assert_eq!(last_write(&[(2, 2, 2), (1, 1, 1)], (2, 2)), (1, 1));
+        assert_eq!(last_write(&[(9, 9, 5), (2, 7, 2)], (9, 5)), (9, 5), "entry 8 is compacted");
+        assert_eq!(last_write(&[], (9, 5)), (9, 5));
+    }
+
+    #[test]
     fn the_golden_record_reads_back_only_in_its_own_history() {
         let bytes = [7, 4, 9, 3, 3, 5, 3, 2];
         let terms = Terms { forgotten_to: 4, runs: vec![(9, 12, 3), (5, 8, 2)] };
-        assert_eq!(terms.encode(7), bytes);
+        assert_eq!(terms.encode(Some(7)), bytes);
         assert_eq!(Terms::decode(Some(7), &bytes), terms);
         assert_eq!(Terms::decode(Some(8), &bytes), Terms::default());
+        assert_eq!(Terms::decode(Some(8), &terms.encode(None)), terms);
     }
 }

@@ -30,7 +30,7 @@ impl Backup {
     /// A corrupt entry, or a corrupt or missing snapshot file, is not an error. It is logged, every open of the new directory
     /// reports it in [`RecoveryReport::lost`](crate::RecoveryReport::lost), and its group is blocked until it is
     /// [repaired](Engine::repair). A replacement's log may instead end before a corrupt entry, and catch up from there. Its audit
-    /// log then records the omitted entries as [`Act::Cut`].
+    /// log then records the omitted entries as cut.
     ///
     /// # Errors
     /// [`Error::InsideStore`] changes nothing. After any other error, the space of the partial copy is freed, and opening

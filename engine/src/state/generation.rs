@@ -52,6 +52,11 @@ impl Generation {
     }
 }
 
+/// Whether a supervisor has found that the group has another history than its peers.
+pub(crate) fn has_diverged(group: &Group) -> bool {
+    group.records.get(SUPERVISOR_PREFIX).is_some_and(|history| history.starts_with(&[0; 8]))
+}
+
 /// The stale ones among all groups of a store, in ascending order. A recovering group has no vote, and is not stale.
 pub(crate) fn stale_groups<'a>(groups: impl Iterator<Item = (GroupId, &'a Group)>) -> Vec<GroupId> {
     let mut of_store = 0;

@@ -264,8 +264,8 @@ pub enum Error {
         /// The first of its losses.
         lost: Lost,
     },
-    /// The store replaces a lost one or is [stale](crate::Engine::stale_groups), and the group accepts no votes or entries until it
-    /// has caught up.
+    /// The store replaces a lost one or is an old copy, and the group accepts no votes or entries until it
+    /// has caught up. A group whose history has diverged from its peers' is refused in the same way.
     #[error(
         "group {group} is recovering from the loss of its store; have the cluster commit its `rejoin_token`, then pass the committed entries to `catch_up`. If the store is an old copy, run it under a supervisor"
     )]
@@ -621,7 +621,7 @@ fn wrong_identity((cluster, node): (u64, u64), found: &Identity) -> String {
         );
     }
     format!(
-        "the store belongs to cluster {} node {}, not to cluster {cluster} node {node}; check which volume is mounted, and take out any files that were copied from another node",
+        "the store belongs to cluster {} node {}, not to cluster {cluster} node {node}; check the node's id and which volume is mounted, and take out any files that were copied from another node",
         found.cluster, found.node
     )
 }

@@ -67,6 +67,7 @@ impl CreateOptions {
 
     /// The disk space that a new store takes: its first segment and the preallocated reserve.
     #[must_use]
+    #[doc(hidden)]
     pub fn initial_bytes(&self) -> u64 {
         let first = self.check().map_or(self.segment_bytes, |()| self.shape([0; 16]).at_least(0));
         first.saturating_mul(1 + RESERVED_SEGMENTS as u64)
@@ -103,7 +104,7 @@ pub enum Driver {
     /// three per snapshot writer, two per snapshot reader and one per batch that waits for space. A mirror adds three.
     #[default]
     Threads,
-    /// The caller. `wait`, `begin_flush` and `maintain` do all work on the calling thread. Use this with your own event
+    /// The caller. `wait` and `maintain` do all work on the calling thread. Use this with your own event
     /// loop, or for deterministic tests.
     Caller,
 }
@@ -213,7 +214,7 @@ pub struct Options {
     /// is poisoned.
     pub mark_when_idle: Option<Duration>,
     /// How many of the newest sealed segments stay pinned, even across restarts, until they are
-    /// [archived](crate::Engine::archived). The default is 0, for a store without an archive. Older segments, and all of
+    /// pushed to an archive. The default is 0, for a store without an archive. Older segments, and all of
     /// them on a full disk, are recycled anyway with a warning. An open forgets what was archived, so push soon after it.
     pub unarchived_segments: u32,
     /// Who performs background work.

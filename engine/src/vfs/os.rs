@@ -1,6 +1,6 @@
 //! The real file system. This module has the engine's only uses of `std::fs` and `unsafe`.
 //!
-//! [`OsVfs`] has two backends: one on Linux's system calls, and [`PortableVfs`] for every other system. Building with
+//! [`OsVfs`] has two backends: one on Linux's system calls, and `PortableVfs` for every other system. Building with
 //! `--cfg seawall_portable` selects the portable one on Linux too, which is how it is tested. This file has the rules that
 //! both follow.
 
@@ -16,12 +16,14 @@ mod linux;
 mod native;
 mod portable;
 
+#[doc(hidden)]
 pub use kind::{FileSystemKind, file_system_kind};
 #[cfg(all(target_os = "linux", not(seawall_portable)))]
 use linux::{DirFile, OsDir};
 pub use native::{OsFile, OsVfs};
 #[cfg(any(not(target_os = "linux"), seawall_portable))]
 use portable::{PortableFile as DirFile, PortableVfs as OsDir};
+#[doc(hidden)]
 pub use portable::{PortableFile, PortableVfs};
 
 #[cfg(not(any(unix, windows)))]

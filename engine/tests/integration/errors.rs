@@ -1,5 +1,7 @@
 //! The classification of errors, and the text that an operator sees.
 
+use std::io;
+
 use seawall::vfs::mem::MemVfs;
 use seawall::{CreateOptions, Engine, Error, ErrorKind, Index, Lost, Options, Refusal, SnapshotFault, Vote};
 use seawall_testkit::fixtures::{G, segments_of, with_group, without_threads};
@@ -34,6 +36,29 @@ fn errors_have_a_kind_and_a_readable_message() {
     ] {
         assert_eq!(error.kind(), kind, "{error}");
         assert!(error.to_string().contains(text), "{error}");
+    }
+}
+
+#[test]
+fn an_error_converts_to_an_io_error_that_contains_it() {
+    let failed = |kind: io::ErrorKind| Error::Io { doing: "read", path: "a".into(), source: kind.into() };
+    for (error, kind) in [
+        (failed(io::ErrorKind::PermissionDenied), io::ErrorKind::PermissionDenied),
+        (failed(io::ErrorKind::Interrupted), io::ErrorKind::Other),
+        (Error::NoSpace { doing: "appending" }, io::ErrorKind::StorageFull),
+        (Error::TimedOut { waited: std::time::Duration::ZERO }, io::ErrorKind::TimedOut),
+        (Error::UnknownGroup { group: G }, io::ErrorKind::NotFound),
+        (Error::GroupExists { group: G }, io::ErrorKind::AlreadyExists),
+        (Error::UnsupportedFeature { file: "a".into(), bits: 1 }, io::ErrorKind::Unsupported),
+        (Error::Locked, io::ErrorKind::ResourceBusy),
+        (Error::Gap { group: G, index: Index(3), expected: Index(1) }, io::ErrorKind::InvalidInput),
+        (SnapshotFault::Missing { file: "a".into() }.into(), io::ErrorKind::InvalidData),
+        (Error::Closed, io::ErrorKind::Other),
+    ] {
+        let (text, details) = (error.to_string(), format!("{error:?}"));
+        let converted = io::Error::from(error);
+        assert_eq!((converted.kind(), converted.to_string()), (kind, text));
+        assert_eq!(format!("{:?}", converted.downcast::<Error>().unwrap()), details);
     }
 }
 

@@ -4,7 +4,7 @@
 //! callers too if they can name every member: the fields of an exhaustive struct or variant, the variants of an exhaustive
 //! enum, the required items of a trait. Each of those has one more line with all its members, which an addition changes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
@@ -12,7 +12,7 @@ use anyhow::{Context, Result};
 use serde_json::Value;
 
 use crate::releases::Release;
-use crate::{Lines, read};
+use crate::{Lines, hidden, read};
 
 /// The libraries that promise an interface.
 const LIBRARIES: &[&str] = &[
@@ -30,12 +30,11 @@ const LIBRARIES: &[&str] = &[
 /// Of the traits that the compiler implements, only `Send` and `Sync` are listed.
 const UNLISTED: &[&str] = &["::Freeze for ", "Unpin for ", "UnwindSafe for ", "::StructuralPartialEq for "];
 
-/// Released names that are now hidden aliases, which rustdoc omits, and their current names. A test uses each alias.
+/// Released names that are now aliases, and their current names. A test uses each alias.
 const RENAMED: &[(&str, &str)] = &[
     ("seawall::Witness", "seawall::RollbackGuard"),
-    ("seawall::Engine<V>::name(", "seawall::Engine<V>::entry_id("),
-    ("seawall::Engine<V>::archived(", "seawall::Engine<V>::mark_archived("),
-    ("seawall::Engine<V>::never_votes(", "seawall::Engine<V>::skip_catch_up("),
+    // Rustdoc gives this hidden trait its path only when it includes hidden items.
+    (" as HasMembership>", " as seawall_conformance::suite_0_10::HasMembership>"),
     // Other libraries' listings name the engine's types by these private modules.
     ("seawall::error::", "seawall::types::error::"),
     ("seawall::options::", "seawall::types::options::"),
@@ -53,27 +52,45 @@ const RENAMED: &[(&str, &str)] = &[
 /// Separates an item from its members.
 const MEMBERS: &str = " => ";
 
+/// Which items of the libraries are read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Items {
+    /// What the documentation shows, and the next release will promise.
+    Documented,
+    /// Also those with `#[doc(hidden)]`, among which are the superseded names of earlier releases.
+    All,
+}
+
 #[derive(Default)]
 pub(crate) struct Libraries {
     /// For each library: the version, then a line for each item.
     listings: Vec<(&'static str, String)>,
     /// A line for each item that cannot get another member.
     pub(crate) exhaustive: Lines,
+    /// The library and rustdoc's id of each of those items. An item with several paths has one id.
+    ids: BTreeMap<String, (&'static str, u32)>,
 }
 
 impl Libraries {
-    pub(crate) fn read(target: &Path) -> Result<Self> {
+    pub(crate) fn read(target: &Path, items: Items) -> Result<Self> {
         let mut libraries = Self::default();
         for library in LIBRARIES {
             let file = target.join(format!("doc/{library}.json"));
-            let api = public_api::Builder::from_rustdoc_json(&file).omit_blanket_impls(true).build();
+            let mut json: Value = serde_json::from_str(&read(&file)?)?;
+            if items == Items::Documented {
+                hidden::remove(json["index"].as_object_mut().context("rustdoc's JSON has no index")?);
+            }
+            let selected = tempfile::NamedTempFile::new()?;
+            fs::write(&selected, json.to_string())?;
+            let api =
+                public_api::Builder::from_rustdoc_json(selected.path()).omit_blanket_impls(true).build();
             let api = api.with_context(|| format!("{}: is it from rustdoc 1.95?", file.display()))?;
-            let json: Value = serde_json::from_str(&read(&file)?)?;
             let (mut listing, mut seen) = (format!("{}\n", env!("CARGO_PKG_VERSION")), BTreeSet::new());
             for item in api.items() {
                 let line = item.to_string();
                 if let Some(members) = members(&json["index"], &item.id().0.into()) {
                     libraries.exhaustive.insert(format!("{line}{MEMBERS}{{{}}}", members.join(", ")));
+                    libraries.ids.insert(line.clone(), (library, item.id().0));
                 }
                 if !UNLISTED.iter().any(|word| line.contains(word)) && seen.insert(line.clone()) {
                     listing += &format!("{line}\n");
@@ -113,20 +130,22 @@ impl Libraries {
             let now = self.listings.iter().find(|(library, _)| file.ends_with(format!("{library}.txt")));
             let now = now.map_or("", |(_, listing)| listing);
             let released = with_current_names(&read(&file)?);
-            differences.extend(only_in(&released, now).map(|line| format!("had: {line}")));
+            let gone = only_in(&released, now).filter(|line| !hidden::is_checked_by_test(line));
+            differences.extend(gone.map(|line| format!("had: {line}")));
         }
         Ok(differences)
     }
 
-    /// The enums and structs with public fields that were added since a release without `#[non_exhaustive]`.
-    pub(crate) fn new_exhaustive_types(&self, release: &Release) -> Result<Vec<String>> {
+    /// The enums and structs with public fields that were added since a release without `#[non_exhaustive]`. A new path to a
+    /// released type is not one. `all` also has the hidden paths.
+    pub(crate) fn new_exhaustive_types(&self, all: &Self, release: &Release) -> Result<Vec<String>> {
         let released = with_current_names(&read(&release.dir.join(crate::Part::Libraries.file()))?);
-        let released: BTreeSet<&str> =
-            released.lines().filter_map(|line| line.split(MEMBERS).next()).collect();
+        let released: BTreeSet<_> =
+            released.lines().filter_map(|line| all.ids.get(line.split(MEMBERS).next()?)).collect();
         let items = self.exhaustive.iter().filter(|line| !line.ends_with("{}"));
         let items = items.filter_map(|line| line.split(MEMBERS).next());
         let types = items.filter(|item| item.contains("pub struct ") || item.contains("pub enum "));
-        let new = types.filter(|item| !released.contains(item));
+        let new = types.filter(|item| !released.contains(&self.ids[*item]));
         Ok(new.map(|item| format!("new, and not #[non_exhaustive]: {item}")).collect())
     }
 }

@@ -11,11 +11,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, ValueEnum};
 
-use crate::libraries::Libraries;
+use crate::libraries::{Items, Libraries};
 use crate::programs::Programs;
 use crate::releases::Release;
 
 mod flags;
+mod hidden;
 mod libraries;
 mod packages;
 mod programs;
@@ -88,12 +89,12 @@ fn main() -> Result<()> {
     for part in &cli.only {
         differences.extend(match part {
             Part::Libraries => {
-                let libraries = Libraries::read(&cli.target)?;
-                faults = libraries.compare_with_listings(Path::new("tools/api/listings"), cli.update)?;
+                let documented = Libraries::read(&cli.target, Items::Documented)?;
+                let all = Libraries::read(&cli.target, Items::All)?;
+                faults = documented.compare_with_listings(Path::new("tools/api/listings"), cli.update)?;
                 let newest = releases.last().context("tools/releases.txt lists no release")?;
-                let mut found =
-                    compare(*part, &releases, |release, frozen| libraries.missing(release, frozen))?;
-                found.extend(libraries.new_exhaustive_types(newest)?);
+                let mut found = compare(*part, &releases, |release, frozen| all.missing(release, frozen))?;
+                found.extend(documented.new_exhaustive_types(&all, newest)?);
                 found
             }
             Part::Packages => {
@@ -138,7 +139,7 @@ fn freeze(part: Part, dir: &Path, target: &Path, programs: &Programs) -> Result<
     let file = dir.join(part.file());
     let text = match part {
         Part::Libraries => {
-            let libraries = Libraries::read(target)?;
+            let libraries = Libraries::read(target, Items::Documented)?;
             fs::create_dir_all(dir.join("listings"))?;
             libraries.compare_with_listings(&dir.join("listings"), true)?;
             text(&libraries.exhaustive)

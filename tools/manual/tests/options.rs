@@ -58,11 +58,7 @@ fn the_reference_has_every_option_with_its_default() {
     let types: [(&str, &dyn Debug, &[&str]); 5] = [
         ("CreateOptions", &CreateOptions::new(0, 0), &["cluster", "node"]),
         ("Options", &Options::default(), &[]),
-        (
-            "Builder",
-            &Engine::builder(),
-            &["options", "feature_bits", "new_feature_bits", "only_checks_guard"],
-        ),
+        ("Builder", &Engine::builder(), &["options", "feature_bits", "new_feature_bits"]),
         ("MergePolicy", &MergePolicy::default(), &[]),
         ("Mirror", &Mirror::new("", MirrorMode::Both), &["dir", "mode"]),
     ];

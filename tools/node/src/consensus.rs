@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::ReadPolicy;
-use openraft::errors::{ClientWriteError, RaftError};
+use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -54,6 +54,10 @@ impl From<RaftError<crate::Types, ClientWriteError<crate::Types>>> for Failure {
     fn from(error: RaftError<crate::Types, ClientWriteError<crate::Types>>) -> Self {
         match error {
             RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => NO_LEADER,
+            // A new leader takes no change until it has committed its first entry.
+            RaftError::APIError(ClientWriteError::ChangeMembershipError(
+                ChangeMembershipError::UncommittedLeaderLog(_),
+            )) => NO_LEADER,
             RaftError::APIError(ClientWriteError::ChangeMembershipError(e)) => Self::Invalid(e.to_string()),
             _ => Self::Unknown,
         }
@@ -221,5 +225,20 @@ async fn batch_reads(
             Err(failure) => Err(failure),
         };
         batch.drain(..).for_each(|reply| drop(reply.send(result.clone())));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::errors::UncommittedLeaderLog;
+
+    use super::*;
+
+    #[test]
+    fn a_change_of_members_is_repeated_if_the_leader_is_too_new() {
+        let leader_log_id = openraft::testing::log_id::<crate::Types>(2, 1, 16);
+        let refusal = ChangeMembershipError::from(UncommittedLeaderLog { committed: None, leader_log_id });
+        let failure = Failure::from(RaftError::APIError(ClientWriteError::ChangeMembershipError(refusal)));
+        assert!(matches!(failure, Failure::Refused(Refusal::NoLeader)), "{failure:?}");
     }
 }

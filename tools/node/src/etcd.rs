@@ -16,7 +16,7 @@ use tonic::body::Body;
 use crate::consensus::{self, Batcher, Failure, LeaderRequest};
 use crate::kv::operations;
 use crate::machine::MAX_RESPONSE_BYTES;
-use crate::members::Change;
+use crate::members::{self, Change};
 use crate::settings::is_address;
 use crate::{Node, Refusal};
 
@@ -168,11 +168,14 @@ impl Service {
     fn members(&self) -> Vec<PbMember> {
         let state = self.node.machine.state();
         let (stored, url) = (&state.meta.last_membership, |address: &String| format!("http://{address}"));
+        let own = members::client_address(&self.node, &state);
+        let client_address =
+            |id| if id == self.node.settings.id { own.as_ref() } else { state.client_addresses.get(&id) };
         let member = |(&id, node): (&u64, &openraft::BasicNode)| PbMember {
             id,
             name: format!("{id:x}"),
             peer_ur_ls: vec![url(&node.addr)],
-            client_ur_ls: state.client_addresses.get(&id).map(url).into_iter().collect(),
+            client_ur_ls: Vec::from_iter(client_address(id).map(url)),
             is_learner: stored.voter_ids().all(|voter| voter != id),
         };
         stored.nodes().map(member).collect()

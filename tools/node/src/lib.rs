@@ -39,7 +39,7 @@ use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::storage::RaftLogStorage;
 use seawall_openraft::Intent;
-use seawall_openraft::v0_10::{self, Snapshots};
+use seawall_openraft::v0_10::{self, Builder, Snapshots};
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -57,7 +57,7 @@ pub type Log = v0_10::Log<Types>;
 /// The encoded `TxnResponse` of one transaction, or why it changed nothing.
 pub type Outcome = Result<Bytes, Refusal>;
 
-type Raft = openraft::Raft<Types, machine::Machine>;
+type Raft = openraft::Raft<Types, seawall_openraft::Machine<machine::Machine>>;
 
 /// The store holds one Raft group.
 const GROUP: u64 = 1;
@@ -183,9 +183,10 @@ async fn run<L: RaftLogStorage<Types>>(
     let settings = discovery::members(settings, &peer_listener, storage::has_data(&store)).await?;
     let peers = wire::Peers::new(settings.cluster, settings.id, &secret);
     let settings = Settings { quota_bytes: settings.quota_on_disk()?, ..settings };
-    let (log, snapshots) = (Log::open(&store, GROUP)?, Snapshots::open(&store, GROUP)?);
+    let builder = Builder::in_store(&store, GROUP, settings.id).first_members(settings.seeds());
+    let supervisor = builder.supervise(Command::Token)?;
+    let (log, snapshots) = (supervisor.log(), supervisor.snapshots()?);
     let machine = machine::Machine::new(snapshots.clone());
-    let supervisor = log.supervisor(settings.id, Command::Token).with_seeds(settings.seeds());
     let node = Arc::new(Node {
         settings,
         store,

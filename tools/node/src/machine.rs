@@ -50,20 +50,9 @@ impl Machine {
         lock(&self.state)
     }
 
-    /// Replaces the state with the stored snapshot. openraft then applies the rest of the log.
-    pub(crate) async fn load(&self) -> io::Result<()> {
-        // Two states need not fit in memory. Reads are refused meanwhile, because nothing is applied.
+    /// Two states need not fit in memory, so this precedes a load. Reads are refused meanwhile, because nothing is applied.
+    pub(crate) fn clear(&self) {
         *self.state() = State::default();
-        let transfer = self.snapshots.transfer();
-        let read = move || -> io::Result<State> {
-            let Some((meta, mut reader)) = transfer.reader()? else { return Ok(State::default()) };
-            let map = Map::read_from(&mut reader)?;
-            let mut rest = Vec::new();
-            reader.read_to_end(&mut rest)?;
-            Ok(State { meta, map, client_addresses: postcard::from_bytes(&rest).unwrap_or_default() })
-        };
-        *self.state() = spawn_blocking(read).await??;
-        Ok(())
     }
 }
 
@@ -128,14 +117,24 @@ impl RaftStateMachine<Types> for Machine {
         self.clone()
     }
 
-    async fn install_snapshot(&mut self, _: &SnapshotMetaOf<Types>, parcel: Parcel) -> io::Result<()> {
-        self.snapshots.transfer().install(parcel).await?;
-        self.load().await
+    /// The adapter has stored the snapshot before this call.
+    async fn install_snapshot(&mut self, _: &SnapshotMetaOf<Types>, _: Parcel) -> io::Result<()> {
+        self.clear();
+        let transfer = self.snapshots.transfer();
+        let read = move || -> io::Result<State> {
+            let Some((meta, mut reader)) = transfer.reader()? else { return Ok(State::default()) };
+            let map = Map::read_from(&mut reader)?;
+            let mut rest = Vec::new();
+            reader.read_to_end(&mut rest)?;
+            Ok(State { meta, map, client_addresses: postcard::from_bytes(&rest).unwrap_or_default() })
+        };
+        *self.state() = spawn_blocking(read).await??;
+        Ok(())
     }
 
+    /// The adapter answers with the stored snapshot.
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        let stored = self.snapshots.transfer().current_or_rebuild(self.build_snapshot()).await?;
-        Ok(stored.map(|(meta, snapshot)| Snapshot { meta, snapshot }))
+        Ok(None)
     }
 }
 

@@ -8,7 +8,7 @@ use openraft::{BasicNode, ChangeMembers, RaftMetrics};
 use serde::{Deserialize, Serialize};
 
 use crate::consensus::{self, Failure};
-use crate::machine::CLIENT_ADDRESS;
+use crate::machine::{CLIENT_ADDRESS, State};
 use crate::settings::UNKNOWN;
 use crate::{Node, Raft, Types};
 
@@ -107,18 +107,27 @@ fn unreached_learners(raft: &RaftMetrics<Types>) -> Option<Vec<(u64, String)>> {
     unreached.map(|id| Some((id, members.get_node(&id)?.addr.clone()))).collect()
 }
 
-/// Makes this node's address for clients known to all members, so that each can list it.
+/// This node's address for clients, if it is a member.
+pub(crate) fn client_address(node: &Node, state: &State) -> Option<String> {
+    let listening = node.settings.listen_client;
+    let own = state.meta.last_membership.membership().get_node(&node.settings.id)?;
+    Some(match own.addr.rsplit_once(':') {
+        Some((host, _)) if listening.ip().is_unspecified() => format!("{host}:{}", listening.port()),
+        _ => listening.to_string(),
+    })
+}
+
+/// Makes that address known to the other members, so that each can list it.
+///
+/// A node that is alone writes nothing. It may have lost its volume and the other members, and only without a write can it rejoin them.
 pub(crate) async fn publish_client_address(node: Arc<Node>) {
-    let (id, listening) = (node.settings.id, node.settings.listen_client);
+    let id = node.settings.id;
     loop {
         let unpublished = {
             let state = node.machine.state();
-            let peer = state.meta.last_membership.membership().get_node(&id);
-            let address = peer.map(|peer| match peer.addr.rsplit_once(':') {
-                Some((host, _)) if listening.ip().is_unspecified() => format!("{host}:{}", listening.port()),
-                _ => listening.to_string(),
-            });
-            address.filter(|address| state.client_addresses.get(&id) != Some(address))
+            let has_peers = state.meta.last_membership.nodes().count() > 1;
+            client_address(&node, &state)
+                .filter(|address| has_peers && state.client_addresses.get(&id) != Some(address))
         };
         if let Some(address) = unpublished
             && consensus::commit_token(&node, format!("{CLIENT_ADDRESS}{id} {address}")).await.is_err()

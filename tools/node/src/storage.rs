@@ -15,7 +15,9 @@ use crate::{GROUP, Log, Node, Raft, Settings, Types};
 
 /// The cluster id of the store. An open that expects another reads only that.
 pub(crate) fn stored_cluster(settings: &Settings) -> anyhow::Result<Option<u64>> {
-    match seawall_openraft::Node::start(&settings.dir, Intent::Restart, UNKNOWN, &settings.id) {
+    let Settings { dir, id, .. } = settings;
+    match seawall_openraft::Node::start_from(&Engine::builder(), dir, Intent::Restart, UNKNOWN, id, |_, _| ())
+    {
         Ok(_) => Ok(Some(UNKNOWN)),
         Err(Error::WrongIdentity { found, .. }) => Ok(Some(found.cluster)),
         Err(Error::NotAStore { .. } | Error::CreationIncomplete) => Ok(None),
@@ -86,11 +88,16 @@ pub(crate) async fn run<L: RaftLogStorage<Types>>(
         );
         std::process::exit(1);
     })?;
+    let caller = node.clone();
+    let call = move |id, BasicNode { addr }, request| {
+        let peer = Peer { node: caller.clone(), id, address: addr };
+        async move { peer.carry(Request::Fetch, request).await }
+    };
     let start = |config| async {
-        node.machine.load().await?;
-        let raft =
-            Raft::new(*id, config, Network(node.clone()), wrap_log(node.log.clone()), node.machine.clone())
-                .await?;
+        node.machine.clear();
+        let wrapped = node.supervisor.wrap(Network(node.clone()), node.machine.clone(), call.clone());
+        let (log, network, machine) = wrapped.await?;
+        let raft = Raft::new(*id, config, network, wrap_log(log), machine).await?;
         // Every founding member writes the same first entry. This comes before any peer is served.
         let _beginning = node.beginning.lock().await;
         let (members, is_late) = (node.settings.nodes(), node.supervisor.status().has_found_cluster);
@@ -100,8 +107,5 @@ pub(crate) async fn run<L: RaftLogStorage<Types>>(
         tracing::info!("node {id:x} serves clients on {listen_client}");
         anyhow::Ok(raft)
     };
-    let call = |id, BasicNode { addr }, request| async move {
-        Peer { node: node.clone(), id, address: addr }.carry(Request::Fetch, request).await
-    };
-    Ok(node.supervisor.clone().run(node.settings.raft_config().validate()?, start, call).await?)
+    Ok(node.supervisor.clone().run(node.settings.raft_config().validate()?, start, call.clone()).await?)
 }

@@ -37,6 +37,7 @@ pub(crate) async fn sample_raft(node: &Node) {
         }
         let status = node.supervisor.status();
         gauge!("raft_is_running").set(f64::from(node.observe(is_running) == Some(true)));
+        gauge!("unprotected_peers").set(status.unprotected_peers.len() as f64);
         let counts = [
             ("raft_starts", status.starts),
             ("completed_repairs", status.repairs),

@@ -41,13 +41,15 @@ impl Args {
         }
         let stale = store.stale_groups();
         let is_stale = |group| stale.binary_search(group).is_ok();
+        let has_diverged =
+            |group| store.record(group, "seawall/history").is_ok_and(|id| id == Some(vec![0; 8]));
         let view = View {
             identity: store.identity(),
             replacement: store.is_replacement(),
             features: store.features(),
             groups: groups
                 .iter()
-                .map(|(group, status)| GroupView::new(*group, status, is_stale(group)))
+                .map(|(group, status)| GroupView::new(*group, status, is_stale(group), has_diverged(*group)))
                 .collect(),
             alarm: report.is_alarm(),
             report: &report,

@@ -23,6 +23,18 @@ fn prints_the_identity_and_the_groups() {
 }
 
 #[test]
+fn shows_a_group_that_has_diverged() {
+    let bench = Bench::with_lines("a\n");
+    let (engine, _) = seawall::Engine::open(bench.store(), seawall::Options::default()).unwrap();
+    let mut batch = seawall::WriteBatch::new();
+    batch.put_record(seawall::GroupId(1), "seawall/history", [0; 8]);
+    assert_eq!(engine.write(batch).unwrap().wait(), seawall::Outcome::Durable);
+    engine.close().unwrap();
+    assert_eq!(bench.run("status", &["--json"], b"").json()[0]["groups"][0]["diverged"], true);
+    bench.run("status", &[], b"").expect_code(0).out_has("DIVERGED");
+}
+
+#[test]
 fn shows_a_stale_group() {
     let bench = Bench::with_lines("a\n");
     assert_eq!(bench.run("status", &["--json"], b"").json()[0]["groups"][0]["stale"], false);

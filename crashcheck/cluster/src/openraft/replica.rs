@@ -56,7 +56,11 @@ impl Replica {
         let log = open_log(context, store, group)?;
         let is_stored = !context.env.config.has_own_snapshots(context.node);
         let seeds = addresses(context.env.members(group).all());
-        let supervise = || log.supervisor(raft_id(context.node), Command::token).with_seeds(seeds);
+        let supervise = || {
+            log.supervisor(raft_id(context.node), Command::token)
+                .with_seeds(seeds)
+                .with_peer_wait(Some(context.env.config.peer_wait))
+        };
         Ok(Self {
             context: context.clone(),
             group,

@@ -1,11 +1,12 @@
 //! Decides whether an injected fault explains an error.
 
 use std::fmt::Display;
-use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use seawall::Error;
 use seawall::replica::Fault;
 
+use super::history::History;
 use crate::application::{Context, End};
 use crate::env::lock;
 use crate::report::{Event, Excuse, Kind};
@@ -14,7 +15,12 @@ impl Context {
     /// Fails the run, unless the process is dead.
     pub(crate) fn fail(&self, kind: Kind, group: u64, text: impl Display) {
         if self.is_alive() {
-            self.env.fail_in(group, kind, format_args!("node {}, group {group}: {text}", self.node));
+            self.env.fail_in(
+                group,
+                Some(self.node),
+                kind,
+                format_args!("node {}, group {group}: {text}", self.node),
+            );
         }
     }
 
@@ -42,9 +48,8 @@ impl Context {
                 Some(Excuse::ReportedDamage)
             }
             // A replacement that applies its log for a corrupt peer must not vote.
-            Error::Recovering { .. } if self.env.has_had_media_fault.load(Relaxed) => {
-                Some(Excuse::ReportedDamage)
-            }
+            Error::Recovering { group } if self.has_had_corrupt_peer(group.0) => Some(Excuse::ReportedDamage),
+            Error::Recovering { group } if self.may_have_gone_on_alone(group.0) => Some(Excuse::OldCopy),
             Error::Io { .. } | Error::Poisoned { .. } | Error::NotAcknowledged { .. }
                 if exposure.bad_sector =>
             {
@@ -52,6 +57,20 @@ impl Context {
             }
             _ => None,
         }
+    }
+
+    /// Whether another node has known of corruption in this group while this process ran.
+    fn has_had_corrupt_peer(&self, group: u64) -> bool {
+        let is_since_start = |(node, at): (&u64, &Duration)| *node != self.node && *at >= self.started_at;
+        self.env.history(group, |history| history.corrupt_at.iter().any(is_since_start))
+    }
+
+    /// Whether the node runs on an old or empty store, and was a quorum or part of a fork. It stops with an error.
+    fn may_have_gone_on_alone(&self, group: u64) -> bool {
+        let was_quorum = |history: &mut History| {
+            history.memberships_from(0).iter().any(|members| members.is_quorum(&[self.node].into()))
+        };
+        self.is_reverted(group) || (self.disk.exposure().amnesia && self.env.history(group, was_quorum))
     }
 
     fn has_just_lost_tail(&self, group: u64) -> bool {
@@ -70,6 +89,34 @@ impl Context {
             })
     }
 
+    /// Ends the run if the others need not have kept the term of this node's last committed entry.
+    pub(crate) fn ends_with_forgotten_term(&self, group: u64) -> bool {
+        let commit_of = |node| {
+            let status = self.env.process(node)?.stored(group)?;
+            Some(status.commit.max(status.purged.index).0)
+        };
+        let Some(commit) = commit_of(self.node) else { return false };
+        let memberships = self.env.history(group, |history| history.memberships_from(commit));
+        let terms_after = |index| self.env.history(group, |history| history.terms_after(index));
+        let terms = terms_after(commit);
+        let [newest, older] = if self.env.config.shrinks_capacities { [2, 6] } else { [8, 56] };
+        // Beyond the newest terms, only those from the most lagging member's on are kept.
+        let was_removed = memberships.iter().any(|members| !members.contains(self.node));
+        let had_other_voters =
+            self.disk.exposure().amnesia && memberships.iter().any(|it| it.voters != memberships[0].voters);
+        let lags_more =
+            |node: &u64| *node != self.node && commit_of(*node).is_none_or(|other| other < commit);
+        let had_no_room =
+            self.env.members(group).all().iter().any(lags_more) && terms_after(0) > newest + older;
+        let is_forgotten = terms > newest && (was_removed || had_other_voters || had_no_room);
+        if is_forgotten {
+            self.env
+                .excuse(Excuse::TermForgotten, format_args!("node {} is {terms} terms behind", self.node));
+            self.env.end();
+        }
+        is_forgotten
+    }
+
     /// Checks the error of a call. `cause` is the engine's error inside it.
     pub(crate) fn check_error(&self, group: u64, cause: Option<&Error>, error: impl Display) {
         self.judge(group, cause.and_then(|cause| self.excuse_for(cause)), error);
@@ -79,14 +126,14 @@ impl Context {
     pub(crate) fn check_restart(&self, group: u64, has_failed: bool, why: impl Display) {
         let exposure = self.disk.exposure();
         // The node may have learnt that it is stale only after its start.
-        if exposure.amnesia && !has_failed {
+        if (exposure.amnesia && !has_failed) || self.may_have_gone_on_alone(group) {
             return;
         }
         // A supervisor also restarts Raft for a damaged peer, so that the peer can discard an entry.
         // A replacement runs Raft only for such a peer, and fails if it is asked to vote.
         let stored = self.env.process(self.node).and_then(|process| process.stored(group));
         let is_recovering = stored.is_some_and(|status| status.recovering);
-        let is_for_peer = (!has_failed || is_recovering) && self.env.has_had_media_fault.load(Relaxed);
+        let is_for_peer = (!has_failed || is_recovering) && self.has_had_corrupt_peer(group);
         let excuse = (exposure.media_fault || is_for_peer).then_some(Excuse::ReportedDamage);
         let excuse = excuse.or(exposure.no_space.then_some(Excuse::NoResources));
         self.judge(group, excuse, format_args!("Raft starts again: {why}"));
@@ -117,6 +164,8 @@ impl Context {
                 let is_upgrade = self.env.config.nodes.iter().any(|habits| habits.starts_unsupervised);
                 self.judge(group, is_upgrade.then_some(Excuse::NoSupervisor), fault);
             }
+            End::Fault(Fault::OtherHistory) if self.ends_with_forgotten_term(group) => {}
+            End::Fault(fault @ Fault::OtherHistory) => self.fail(Kind::OtherHistory, group, fault),
             End::Fault(fault @ Fault::Poisoned { .. }) => {
                 self.judge(group, exposure.bad_sector.then_some(Excuse::BadSector), fault);
             }

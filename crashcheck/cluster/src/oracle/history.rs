@@ -2,7 +2,7 @@
 //!
 //! An entry counts as acknowledged once a live node has applied it, because that node could answer a client.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::application::{COUNTER_KEY, Context, Process, Reconfiguration};
@@ -43,6 +43,8 @@ pub(crate) struct History {
     pub(crate) outcasts: Nodes,
     /// The nodes that have lost that history, once its witnesses are back.
     pub(crate) reverted: Nodes,
+    /// When each node was last seen to know of corruption.
+    pub(crate) corrupt_at: BTreeMap<u64, Duration>,
     /// When a storage error last ended each node's state machine.
     pub(crate) machine_failures: BTreeMap<u64, Duration>,
     /// The last acknowledged value of each node's application record.
@@ -66,6 +68,11 @@ impl History {
 
     pub(crate) fn term(&self, index: u64) -> Option<u64> {
         self.states.get(&index).map(|state| state.term)
+    }
+
+    /// How many terms have committed an entry after this index.
+    pub(crate) fn terms_after(&self, index: u64) -> usize {
+        self.states.range(index + 1..).map(|(_, state)| state.term).collect::<BTreeSet<_>>().len()
     }
 
     /// The membership at `index`, and all later ones.
@@ -178,7 +185,9 @@ impl Context {
 
     /// Checks a linearizable read that began when `acknowledged` was the newest index.
     pub(crate) fn serve_read(&self, group: u64, acknowledged: u64, applied: u64) {
-        if applied < acknowledged {
+        if self.is_outcast(group) {
+            // It has not met its witness yet.
+        } else if applied < acknowledged {
             self.fail(
                 Kind::StaleRead,
                 group,

@@ -165,7 +165,9 @@ impl Outage<'_> {
         let config = &self.env.config;
         let lacks_entry =
             |it: &Holding| it.purged() > 0 || it.corrupt_entries().any(|at| !self.has_copy(it, at));
-        let needs_snapshot = self.holdings.values().any(lacks_entry);
+        // Only a snapshot can replace the committed entries of a fork.
+        let has_forked = self.env.history(self.group, |history| !history.reverted.is_empty());
+        let needs_snapshot = has_forked || self.holdings.values().any(lacks_entry);
         (config.snapshots == SnapshotSource::LogOnly && needs_snapshot).then_some(Excuse::NoSnapshotAccess)
     }
 
@@ -199,10 +201,13 @@ impl Outage<'_> {
     }
 
     /// With openraft 0.9, a node that has appended its own removal does not, even if no other node has that entry.
+    /// That entry may leave a joint configuration for either half.
     fn campaigns(&self, node: u64) -> bool {
+        let Members { voters, outgoing, .. } = self.env.members(self.group);
+        let stays_voter = voters.contains(&node) && (outgoing.is_empty() || outgoing.contains(&node));
         let mut pending = self.holdings[&node].log.range(self.env.acknowledged(self.group) + 1..);
         self.env.config.framework != Framework::Openraft09
-            || self.env.members(self.group).voters.contains(&node)
+            || stays_voter
             || pending.all(|(_, slot)| slot.kind == Some(EntryKind::Command))
     }
 

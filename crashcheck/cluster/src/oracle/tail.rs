@@ -1,6 +1,6 @@
 //! Follows a node that has lost durable entries above the watermark, and decides whether it could have known.
 //!
-//! A node whose open cuts a damaged frame waits 30 s for its peers. If the open saw no tear, it asks them only once.
+//! A node whose open cuts a damaged frame waits some time for its peers. If the open saw no tear, it asks them only once.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use seawall::{GroupId, Index};
 use super::copies::Census;
 use crate::application::{Context, Process};
 use crate::env::{Env, lock};
-use crate::report::Kind;
+use crate::report::{Excuse, Kind};
 use crate::state::Nodes;
 
-/// The wait for absent peers, less the error of a clock that counts steps.
-const PEER_WAIT: Duration = Duration::from_secs(28);
+/// The error of a clock that counts steps.
+const CLOCK_ERROR: Duration = Duration::from_secs(2);
 /// A peer that is reachable for this long must have been asked.
 const CONTACT: Duration = Duration::from_secs(3);
 const SLOW_CONTACT: Duration = Duration::from_secs(20);
@@ -26,6 +26,8 @@ pub(crate) struct LostTail {
     pub(crate) index: u64,
     /// The newest entry that the group had acknowledged at that time.
     pub(crate) acknowledged: u64,
+    /// The newest term in which it may have acknowledged an entry.
+    pub(crate) term: u64,
     pub(crate) saw_tear: bool,
     pub(crate) opened_at: Duration,
     /// The last time at which no holder of the entry could be asked.
@@ -37,9 +39,18 @@ pub(crate) struct LostTail {
 }
 
 impl LostTail {
-    pub(crate) fn excuses(&self, group: u64, kind: Kind) -> bool {
-        let is_unrelated = matches!(kind, Kind::PurgedBeyondSnapshot | Kind::UnsafeRemoval);
-        self.is_excused == Some(true) && group == self.group && !is_unrelated
+    /// Whether the forgotten entry explains a failure of a group, or of one of its nodes.
+    pub(crate) fn excuses(&self, group: u64, node: Option<u64>, kind: Kind) -> bool {
+        let follows = match kind {
+            // The node may elect one that lacks the entry, and the others then follow that or refuse it.
+            Kind::LostWrite | Kind::StaleRead | Kind::OtherHistory => true,
+            // A leader never sends again what a follower has acknowledged.
+            Kind::Unavailable | Kind::ReplicaStuck | Kind::NotRepaired | Kind::LastCopyDiscarded => true,
+            // Its state machine may be ahead of its log.
+            Kind::Unexplained => node == Some(self.node),
+            _ => false,
+        };
+        self.is_excused == Some(true) && group == self.group && follows
     }
 
     /// Whether the node has applied that index again. The oracle has then compared the entry with what was acknowledged.
@@ -76,7 +87,8 @@ impl LostTail {
         let faults = lock(&env.network).faults;
         let contact = if faults.slow == 0 { CONTACT } else { SLOW_CONTACT };
         let now = env.now();
-        if own.is_some_and(|own| !own.context.is_supervised) {
+        let is_unsupervised = own.is_some_and(|own| !own.context.is_supervised);
+        if is_unsupervised {
             self.is_excused = Some(true);
         } else if has_holder && faults.lost == 0 {
             self.is_excused = (now >= self.alone_at + contact).then_some(false);
@@ -84,8 +96,23 @@ impl LostTail {
             self.alone_at = now;
             self.lacking.extend(reached.iter().filter(|_| !has_holder).map(|peer| peer.context.node));
             let has_nobody_to_wait_for = !has_holder && peers.is_subset(&self.lacking);
-            let may_go_on = !self.saw_tear || has_nobody_to_wait_for || now >= self.opened_at + PEER_WAIT;
+            let may_go_on = !self.saw_tear
+                || has_nobody_to_wait_for
+                || now + CLOCK_ERROR >= self.opened_at + env.config.peer_wait;
             self.is_excused = may_go_on.then_some(true);
+        }
+        // Both libraries assert that a follower has what it has acknowledged. After a cut, a supervisor leaves that leader's term.
+        let has_same_leader = |process: &Process| {
+            let term = process.application.view(self.group).and_then(|view| view.leads);
+            term.is_some_and(|term| term <= self.term) && process.context.node != self.node
+        };
+        let stays_in_term = !self.saw_tear || is_unsupervised;
+        if self.is_excused == Some(true) && stays_in_term && env.processes().iter().any(has_same_leader) {
+            env.excuse(
+                Excuse::AboveWatermark,
+                format_args!("node {} lacks what its leader has counted", self.node),
+            );
+            env.end();
         }
     }
 }

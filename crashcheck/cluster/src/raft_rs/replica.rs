@@ -101,9 +101,11 @@ impl Replica {
         Ok(Self {
             context: context.clone(),
             id,
-            supervisor: context
-                .is_supervised
-                .then(|| Supervisor::new(&group, context.node).with_seeds(seeds)),
+            supervisor: context.is_supervised.then(|| {
+                Supervisor::new(&group, context.node)
+                    .with_seeds(seeds)
+                    .with_peer_wait(Some(context.env.config.peer_wait))
+            }),
             machine: group
                 .record(STATE_KEY)?
                 .map_or_else(|| Machine::saved(context, id), |it| Machine::decode(&it)),

@@ -2,6 +2,7 @@
 //!
 //! Nothing can prevent the fork. If the returning nodes have seen a later state of the quorum's stores, the quorum must stop, and
 //! all must serve again with the right volumes. Otherwise the returning node must stop with its data, and the quorum must go on.
+//! A minority of the real voters that has taken no write must catch up by itself.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use crate::config::Fork;
 use crate::env::lock;
 use crate::oracle::history::History;
 use crate::report::{Event, Kind};
-use crate::state::Nodes;
+use crate::state::{Members, Nodes};
 use crate::step::{Change, Exit, Step, Who};
 
 /// Long enough for slow calls.
@@ -38,7 +39,12 @@ struct Abandoned {
 impl World {
     pub(super) async fn check_fork(&mut self, fork: Fork) {
         let group = self.group;
-        if fork == Fork::WipedFirstMembers {
+        let first = self.env.members(group).voters;
+        let before_growth = match fork {
+            Fork::RevertedFirstMembers => Some(self.image_all().await),
+            _ => None,
+        };
+        if matches!(fork, Fork::WipedFirstMembers | Fork::RevertedFirstMembers) {
             // A sole voter has no quorum once it has added an empty store as a voter.
             for id in &self.all() - &self.env.members(group).voters {
                 for change in [Change::MakeLearner, Change::MakeVoter] {
@@ -52,24 +58,42 @@ impl World {
         let all_vote = voters == self.all() && voters == self.running_members(group);
         // A follower does not wait for a slow call before it appends.
         let is_too_slow = fork == Fork::AfterElections && lock(&self.env.network).faults.slow > 0;
+        let is_caught_up = |id: &u64| self.stored(*id, group).is_some_and(|it| !it.recovering);
+        let all_vote = all_vote && voters.iter().all(is_caught_up);
         if voters.len() < 3 || self.groups.len() > 1 || !all_vote || !is_intact || is_too_slow {
             return;
         }
         let absent = match fork {
             Fork::WipedFirstMembers => self.all().split_off(&(self.env.config.voters + 1)),
+            Fork::RevertedFirstMembers => &voters - &first,
+            Fork::WrongList => &voters - &Nodes::from([1 + self.env.random(0..voters.len() as u64)]),
             _ => Nodes::from([1 + self.env.random(1..voters.len() as u64)]),
         };
+        if absent.is_empty() {
+            return;
+        }
         self.env.trace(format_args!("> {fork:?} without nodes {absent:?}"));
         let abandoned = match fork {
             Fork::RevertedMajority | Fork::AfterElections | Fork::RevertedFollower => {
                 self.revert_quorum(fork, absent).await
             }
-            Fork::WipedFirstMembers => self.wipe_first_members(absent).await,
+            Fork::WipedFirstMembers | Fork::WrongList => self.wipe_first_members(absent).await,
+            Fork::RevertedFirstMembers => {
+                self.wait(MEETING).await;
+                self.go_back(before_growth.expect("the images were taken"), absent, &first)
+            }
             Fork::ReusedGroupId => self.reuse_group_id(absent).await,
         };
-        if self.continue_fork(fork, &abandoned).await {
-            self.env.count(Event::HistoryForked);
-            self.end_fork(fork, abandoned).await;
+        let start = self.acknowledged(group);
+        if !self.continue_fork(fork, &abandoned).await {
+            return;
+        }
+        self.env.count(Event::HistoryForked);
+        let is_minority = Members::of(voters).is_quorum(&abandoned.absent);
+        if self.env.config.is_fork_idle && is_minority {
+            self.undo_idle_fork(abandoned).await;
+        } else {
+            self.end_fork(fork, start, abandoned).await;
         }
     }
 
@@ -77,7 +101,9 @@ impl World {
     async fn continue_fork(&mut self, fork: Fork, abandoned: &Abandoned) -> bool {
         let group = self.group;
         self.env.history(group, |history| history.outcasts = abandoned.absent.clone());
-        if fork == Fork::AfterElections {
+        if self.env.config.is_fork_idle && fork != Fork::ReusedGroupId {
+            return self.elect_without_writes(abandoned).await;
+        } else if fork == Fork::AfterElections {
             let quorum = &self.all() - &abandoned.absent;
             self.stop_after_first_write(&quorum).await;
             quorum.iter().for_each(|id| self.start_soon(*id));
@@ -96,8 +122,75 @@ impl World {
         true
     }
 
-    async fn end_fork(&mut self, fork: Fork, abandoned: Abandoned) {
+    /// Lets the quorum commit the blank entries of up to three leaders, and returns whether it has.
+    async fn elect_without_writes(&mut self, abandoned: &Abandoned) -> bool {
         let group = self.group;
+        self.is_background_client_paused = true;
+        for restart in 0..self.env.random(1..4) {
+            if let Some(leader) = self.leader(group).filter(|_| restart > 0) {
+                self.crash(leader, Exit::Kill, Some(Duration::ZERO));
+            }
+            let before = self.acknowledged(group).max(1);
+            let has_committed = |world: &Self| {
+                world.acknowledged(group) > before
+                    && (&world.all() - &abandoned.absent).iter().all(|id| world.env.process(*id).is_some())
+            };
+            if !self.until(START_TIMEOUT, has_committed).await {
+                return false;
+            }
+            self.wait(self.env.millis(0..3000)).await;
+        }
+        true
+    }
+
+    /// Brings the other voters back, which are a quorum, and requires that all nodes serve their history.
+    async fn undo_idle_fork(&mut self, Abandoned { mut history, absent, .. }: Abandoned) {
+        let group = self.group;
+        let reverted = &self.all() - &absent;
+        history.outcasts = reverted.clone();
+        history.reverted = reverted.clone();
+        history.counters.retain(|id, _| !reverted.contains(id));
+        self.env.history(group, |current| *current = history);
+        absent.iter().for_each(|id| self.start_soon(*id));
+        let has_yielded = |world: &Self, id: &u64| world.stored(*id, group).is_some_and(|it| it.recovering);
+        let mut unaware = reverted.clone();
+        while !unaware.is_empty() {
+            if !self.until(2 * MEETING, |world| unaware.iter().any(|id| has_yielded(world, id))).await {
+                return self
+                    .env
+                    .fail(Kind::WitnessIgnored, "a minority runs on although its witnesses are back");
+            }
+            unaware.retain(|id| !has_yielded(self, id));
+        }
+        let runs = |world: &Self, id: &u64| {
+            let view = world.env.process(*id).and_then(|process| process.application.view(group));
+            view.is_some_and(|view| view.is_running)
+        };
+        self.until(MEETING, |world| !reverted.iter().any(|id| runs(world, id) && has_yielded(world, id)))
+            .await;
+        self.env.history(group, |history| history.outcasts.clear());
+        self.is_background_client_paused = false;
+        if self.env.percent(30) {
+            self.wait(self.env.millis(0..4000)).await;
+            reverted.iter().for_each(|id| self.crash(*id, Exit::PowerLoss, Some(Duration::ZERO)));
+        }
+        if self.settle().await {
+            self.env.count(Event::IdleForkUndone);
+        }
+    }
+
+    /// The nodes that have committed a write of the fork, which began after this index.
+    fn holders_of_writes(&self, start: u64, nodes: impl Iterator<Item = u64>) -> Nodes {
+        let group = self.group;
+        let term = |index| self.env.history(group, |history| history.term(index));
+        let is_write = |index: &u64| term(*index) == term(index - 1) && term(*index) > term(start);
+        let first = (start.max(2) + 1..=self.acknowledged(group)).find(is_write).unwrap_or(u64::MAX);
+        nodes.filter(|id| self.stored(*id, group).is_some_and(|status| status.commit.0 >= first)).collect()
+    }
+
+    async fn end_fork(&mut self, fork: Fork, start: u64, abandoned: Abandoned) {
+        let group = self.group;
+        let holders = self.holders_of_writes(start, abandoned.volumes.keys().copied());
         self.env.history(group, |history| history.reverted = abandoned.volumes.keys().copied().collect());
         // One witness must be enough. Several may be a quorum, which rightly goes on with the abandoned history.
         abandoned.absent.iter().take(1).for_each(|id| self.start_soon(*id));
@@ -122,9 +215,14 @@ impl World {
             }
         };
         let is_resolved = is_resolved(self) || self.until(MEETING, is_resolved).await;
+        let end = self.acknowledged(group);
+        let is_replaced = |id: &&u64| self.stored(**id, group).is_some_and(|it| it.purged.index.0 > end);
         let has_changed = |id: &u64| self.stored(*id, group).is_some_and(|it| it.commit.0 > abandoned.last);
         if let Some(id) = abandoned.absent.iter().copied().find(has_changed) {
             self.env.fail(Kind::ForkUnnoticed, format_args!("node {id} takes part with another history"));
+        } else if let Some(id) = holders.iter().find(is_replaced) {
+            self.env
+                .fail(Kind::LastCopyDiscarded, format_args!("node {id} has given up the writes of its fork"));
         } else if !is_resolved && is_witnessed {
             self.env.fail(Kind::WitnessIgnored, "nodes run on stores that a witness has shown to be old");
         } else if !is_resolved {
@@ -176,16 +274,34 @@ impl World {
         if fork == Fork::AfterElections {
             self.stop_after_first_write(&self.all()).await;
         } else {
+            // The first round may commit only a blank entry, which the fork could have too.
+            self.settle().await;
             self.settle().await;
             self.wait(MEETING).await;
         }
-        let abandoned = self.abandon(absent, &reverted, earlier);
-        reverted.iter().for_each(|id| self.load_image(*id, true));
-        reverted.into_iter().chain(lagging).for_each(|id| self.start_soon(id));
+        let abandoned = self.go_back(earlier, absent, &reverted);
+        lagging.into_iter().for_each(|id| self.start_soon(id));
         abandoned
     }
 
-    /// Gives the first voters empty volumes and their first list of members.
+    /// Takes images of all running nodes, and returns the history up to them.
+    async fn image_all(&mut self) -> History {
+        self.wait(MEETING / 4).await;
+        self.all().into_iter().for_each(|id| self.take_image(id));
+        self.env.history(self.group, |history| history.clone())
+    }
+
+    /// Starts these nodes on their images, and no other.
+    fn go_back(&mut self, earlier: History, absent: Nodes, reverted: &Nodes) -> Abandoned {
+        let abandoned = self.abandon(absent, reverted, earlier);
+        for id in reverted {
+            self.load_image(*id, true);
+            self.start_soon(*id);
+        }
+        abandoned
+    }
+
+    /// Gives all other nodes empty volumes, and a list of members that has only them.
     async fn wipe_first_members(&mut self, absent: Nodes) -> Abandoned {
         let group = self.group;
         let first = &self.all() - &absent;

@@ -90,6 +90,10 @@ impl Placement {
         } else if view.is_running && view.applied > 1 && history.is_ok_and(|id| id.is_some()) {
             self.established_at.get_or_insert(env.now());
         }
+        let snapshots = process.stored(env.config.snapshot_group(group).0);
+        if !status.lost.is_empty() || snapshots.is_some_and(|status| !status.lost.is_empty()) {
+            env.history(group, |history| history.corrupt_at.insert(process.context.node, env.now()));
+        }
         if std::mem::replace(&mut self.was_damaged, !status.lost.is_empty()) && status.lost.is_empty() {
             env.count(Event::Repaired);
         }

@@ -49,6 +49,7 @@ impl World {
             node: id,
             disk: node.disk.clone(),
             is_supervised: node.is_supervised,
+            started_at: self.env.now(),
         })
     }
 
@@ -167,6 +168,7 @@ impl World {
                     group,
                     index: self.env.acknowledged(group).clamp(last + 1, durable),
                     acknowledged: self.env.acknowledged(group),
+                    term: self.leader_term(group),
                     saw_tear,
                     opened_at: self.env.now(),
                     alone_at: self.env.now(),
@@ -326,7 +328,19 @@ impl World {
         }
         let context = self.context(id);
         let target = MemVfs::new();
-        let founding = Founding::of_vfs(context.disk.copy_store(), self.cluster + 1);
+        let founding = Founding::of_vfs(context.disk.copy_store(), self.cluster + 1).map(|founding| {
+            // A shrunk log manifest may be too short to confirm the oldest entries. They are kept, and checked like all others.
+            let is_only_unconfirmed = founding.dry_run().is_ok_and(|report| {
+                report.caveat.is_some()
+                    && report.lost.is_empty()
+                    && report.groups.iter().all(|group| group.lost.is_none())
+            });
+            if self.env.config.shrinks_capacities && is_only_unconfirmed {
+                founding.accept_loss()
+            } else {
+                founding
+            }
+        });
         if let Err(error) = founding.and_then(|founding| (self.program.found)(&context, &founding, &target)) {
             let text = format!("no cluster can be founded from node {id}: {error}");
             return match error {

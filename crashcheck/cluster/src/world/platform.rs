@@ -93,6 +93,7 @@ impl World {
             node: id,
             disk: self.nodes[&id].disk.cloned(),
             is_supervised: true,
+            started_at: self.env.now(),
         });
         let opened = (self.program.open)(&context, &self.builder(id), self.auto_options(id).as_ref());
         let Ok(Opened { application, .. }) = opened else { return };

@@ -154,6 +154,11 @@ impl World {
         })
     }
 
+    fn has_incomparable_member(&self, group: u64) -> bool {
+        let mut processes = self.running_members(group).into_iter().filter_map(|id| self.env.process(id));
+        processes.any(|process| process.context.ends_with_forgotten_term(group))
+    }
+
     fn is_excused(&self, goal: &Goal, is_final: bool) -> bool {
         let group = goal.group;
         let mut holdings = self.census().holdings(&self.env, group, &self.running_members(group));
@@ -178,9 +183,10 @@ impl World {
                 self.env.excuse(excuse, format_args!("group {group} does not serve on all its members"));
                 return true;
             }
+            Verdict::Failed(..) if is_final && self.has_incomparable_member(group) => {}
             Verdict::Failed(kind, why) if is_final => {
                 let state = if serves { "serves" } else { "does not serve" };
-                self.env.fail_in(group, kind, format_args!("group {group} {state}, but {why}"));
+                self.env.fail_in(group, None, kind, format_args!("group {group} {state}, but {why}"));
             }
             Verdict::Failed(..) => {}
         }

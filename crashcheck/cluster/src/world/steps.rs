@@ -1,6 +1,5 @@
 //! Performs the steps of a plan. None waits for the cluster to recover, so faults overlap.
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::World;
@@ -218,7 +217,6 @@ impl World {
             && inflict(disk, &place, damage, self.env.config.unit).is_some()
         {
             self.env.trace(format_args!("  node {id}: {place:?}, with {acknowledged} acknowledged"));
-            self.env.has_had_media_fault.store(true, Relaxed);
             self.env.count(match damage {
                 Damage::Bit => Event::BitFlipped,
                 Damage::Zeroed => Event::SectorZeroed,

@@ -403,6 +403,7 @@ fn seeds_that_have_failed_pass() {
         (RaftRs, 2_801_612, "the only member with the history id is removed"),
         (RaftRs, 2_803_466, "a group that has had no leader is restored without its first state"),
         (RaftRs, 221_397, "both copies of a vote in the active segment are damaged"),
+        (Openraft010, 9_300_254, "a crashed node cannot fetch the entries that its leader has counted"),
     ] {
         let mut plan = Plan::draw(framework, seed);
         plan.config.scrubs_late &= seed >= FIRST_WITH_LATE_SCRUB;

@@ -126,6 +126,8 @@ fn a_reverted_or_wiped_quorum_yields_to_its_witness_until_the_right_volumes_are_
         (Fork::RevertedFollower, 3, 3),
         (Fork::WipedFirstMembers, 3, 1),
         (Fork::WipedFirstMembers, 5, 3),
+        (Fork::RevertedFirstMembers, 3, 1),
+        (Fork::WrongList, 3, 3),
     ] {
         let configure = |config: &mut Config| {
             launch(Launch::Auto)(config);
@@ -133,6 +135,21 @@ fn a_reverted_or_wiped_quorum_yields_to_its_witness_until_the_right_volumes_are_
             config.voters = voters;
         };
         check_on(FRAMEWORKS, nodes, configure, &[WRITE], Event::VolumesReturned);
+    }
+}
+
+#[test]
+fn a_minority_that_has_gone_on_alone_without_a_write_catches_up_by_itself() {
+    for (fork, nodes, voters) in
+        [(Fork::RevertedFirstMembers, 3, 1), (Fork::WipedFirstMembers, 5, 2), (Fork::WrongList, 3, 3)]
+    {
+        let configure = |config: &mut Config| {
+            launch(Launch::Auto)(config);
+            config.fork = Some(fork);
+            config.is_fork_idle = true;
+            config.voters = voters;
+        };
+        check(nodes, configure, &[WRITE], Event::IdleForkUndone);
     }
 }
 

@@ -1,9 +1,9 @@
-//! The only reasons for which the oracle accepts a loss or a refusal. A test requires a line in the fault model for each.
+//! The only reasons for which the oracle accepts a loss or a refusal. A test requires each in `docs/design/testing.md`.
 
 use serde::Serialize;
 use strum::{Display, VariantArray};
 
-/// A line of the fault model that allows what the engine did.
+/// A rule of the fault model that allows what the engine did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Display, Serialize, VariantArray)]
 pub enum Excuse {
     /// A call returned an error while system calls failed or the disk was full.

@@ -59,10 +59,8 @@ pub(crate) struct Machine<M> {
 }
 
 impl<M: Clone + Default + DeserializeOwned + Send + 'static> Machine<M> {
-    /// Starts from the stored snapshot. openraft applies what follows it from the log.
-    pub(crate) fn open(transfer: Transfer<M>, padding_mib: u64) -> io::Result<Self> {
-        let machine = Self { transfer, padding_mib, state: Arc::default() };
-        machine.restore().map(|()| machine)
+    pub(crate) fn new(transfer: Transfer<M>, padding_mib: u64) -> Self {
+        Self { transfer, padding_mib, state: Arc::default() }
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, (M, Data)> {
@@ -83,8 +81,8 @@ impl<M: Clone + Default + DeserializeOwned + Send + 'static> Machine<M> {
         Ok(self.transfer.current()?.expect("one was saved"))
     }
 
-    pub(crate) async fn install(&self, parcel: Parcel) -> io::Result<()> {
-        self.transfer.install(parcel).await?;
+    /// Loads the snapshot that the adapter's wrapper has stored.
+    pub(crate) async fn load(&self) -> io::Result<()> {
         let machine = self.clone();
         spawn_blocking(move || machine.restore()).await?
     }

@@ -53,8 +53,8 @@ macro_rules! define_node {
                     .await
             }
 
-            async fn install(&self, _: &Meta, parcel: Parcel) -> io::Result<()> {
-                self.0.install(parcel).await
+            async fn install(&self, _: &Meta, _: Parcel) -> io::Result<()> {
+                self.0.load().await
             }
 
             fn current(&self) -> io::Result<Option<(Meta, Parcel)>> {
@@ -90,10 +90,12 @@ macro_rules! define_node {
                 (config.enable_elect, config.snapshot_policy) = (false, SnapshotPolicy::Never);
                 config.max_in_snapshot_log_to_keep = 0;
             }
-            let (log, snapshots) = (Log::open(&store, GROUP)?, Snapshots::open(&store, GROUP)?);
-            let (id, machine) =
-                (store.engine().identity().node, Machine::open(snapshots.transfer(), padding_mib)?);
-            let state_machine = StateMachine(KeyValues(machine.clone(), snapshots));
+            let id = store.engine().identity().node;
+            let create = |snapshots: Snapshots<Types>| {
+                StateMachine(KeyValues(Machine::new(snapshots.transfer(), padding_mib), snapshots))
+            };
+            let (log, state_machine) = Builder::in_store(&store, GROUP, id).open_with(create).await?;
+            let machine = state_machine.0.0.clone();
             let raft = Raft::new(id, config.validate()?.into(), network, log.clone(), state_machine).await?;
             Ok(Arc::new(Running { raft, log, machine }))
         }

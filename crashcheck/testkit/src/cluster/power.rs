@@ -5,8 +5,8 @@ use std::path::Path;
 use std::{env, fs};
 
 use anyhow::{Result, bail, ensure};
-use seawall::CreateOptions;
-use seawall_openraft::Node;
+use seawall::{CreateOptions, Engine};
+use seawall_openraft::{Intent, Node};
 
 use super::restart::{Cluster, set};
 use super::{ALL, Version};
@@ -15,9 +15,16 @@ use super::{ALL, Version};
 pub(crate) async fn run(version: Version, role: &str, dir: &Path) -> Result<()> {
     if role == "create" {
         // Small segments: many power losses are to meet a rotation.
-        let small = |id| CreateOptions { segment_bytes: 128 << 10, ..CreateOptions::new(1, id) };
+        let small = |create: &mut CreateOptions, _: &mut _| create.segment_bytes = 128 << 10;
         for id in ALL {
-            Node::create(dir.join(id.to_string()), &small(id))?;
+            Node::start_from(
+                &Engine::builder(),
+                dir.join(id.to_string()),
+                Intent::NewCluster,
+                1,
+                &id,
+                small,
+            )?;
         }
         let mut cluster = Cluster::at(version, dir);
         cluster.start(&ALL).await?;

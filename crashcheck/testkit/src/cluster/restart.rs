@@ -43,7 +43,9 @@ pub(crate) struct Cluster {
 
 /// Opens the store of a node.
 pub(crate) fn open(dir: &Path, intent: Intent, id: u64) -> Result<Node> {
-    let (store, report) = Node::start_with(dir, intent, 1, &id, |create, _| create.segment_bytes = 4 << 20)?;
+    let (store, report) = Node::start_from(&seawall::Engine::builder(), dir, intent, 1, &id, |create, _| {
+        create.segment_bytes = 4 << 20
+    })?;
     ensure!(report.lost.is_empty(), "node {id}: {report}");
     Ok(store)
 }

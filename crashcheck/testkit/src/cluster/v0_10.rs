@@ -13,7 +13,7 @@ use openraft::type_config::alias::{
 };
 use openraft_0_10 as openraft;
 use seawall_openraft::Parcel;
-use seawall_openraft::v0_10::{Log, Snapshots};
+use seawall_openraft::v0_10::{Builder, Log, Snapshots};
 
 super::node::define_node!(borrow_watched, append_reply);
 
@@ -22,7 +22,7 @@ openraft::declare_raft_types!(pub(crate) Types: D = Set, R = ());
 type Entry = EntryOf<Types>;
 type Membership = StoredMembershipOf<Types>;
 type Meta = SnapshotMetaOf<Types>;
-type Raft = openraft::Raft<Types, StateMachine<KeyValues>>;
+type Raft = openraft::Raft<Types, seawall_openraft::Machine<StateMachine<KeyValues>>>;
 type Sent<T> = Result<T, RPCError<Types>>;
 type Snapshot = SnapshotOf<Types, Parcel>;
 

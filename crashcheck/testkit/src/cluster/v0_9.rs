@@ -14,7 +14,7 @@ use openraft::raft::{
 use openraft::storage::Snapshot;
 use openraft_0_9 as openraft;
 use seawall_openraft::Parcel;
-use seawall_openraft::v0_9::{Log, Snapshots};
+use seawall_openraft::v0_9::{Builder, Log, Snapshots};
 
 super::node::define_node!(borrow, std::convert::identity);
 

@@ -1,5 +1,6 @@
 //! Supervised peers take a migrated store for its source, and so notice if that was an old copy.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -165,4 +166,45 @@ fn the_guard_file_of_the_source_accepts_only_a_copy_of_its_current_state() {
         let action = Supervisor::new(&group, 2).step(None, |_, _| None).unwrap();
         assert_eq!(matches!(action, Action::Start), starts, "{action:?}");
     }
+}
+
+/// Leaves the files that a migration leaves if it is killed while it makes a copy for a release without records.
+fn kill_migration(source: &Path, target: &Path) -> PathBuf {
+    let files = || {
+        let paths = source.parent().unwrap().read_dir().unwrap().map(|entry| entry.unwrap().path());
+        paths.filter(|path| path.is_file()).collect::<Vec<_>>()
+    };
+    let handover = Migration::new(source, target, 2).begin().unwrap().unwrap();
+    let staging = handover.staging().to_owned();
+    Engine::builder()
+        .readable_by(Release::Commit7ededbd)
+        .create(&staging, &CreateOptions::new(1, 2))
+        .unwrap();
+    let left = files();
+    drop(handover);
+    assert_eq!(left.len(), files().len() + 3);
+    for path in left.iter().filter(|path| !path.exists()) {
+        fs::write(path, "").unwrap();
+    }
+    staging
+}
+
+#[test]
+fn a_killed_migration_affects_no_later_open_or_migration() {
+    let (dir, [_, current, image]) = begin();
+    let builder = Engine::builder().guard_file(dir.path().join("guard"));
+    builder.open(&current).unwrap().0.close().unwrap();
+
+    let staging = kill_migration(&image, &dir.path().join("new"));
+    // Only the open of a source is refused. The node itself starts, and catches up.
+    builder.open_auto(&image, &CreateOptions::new(1, 2)).unwrap();
+    fs::rename(&image, &staging).unwrap();
+    assert!(matches!(builder.open(&staging), Err(seawall::Error::RolledBack { .. })));
+
+    kill_migration(&current, &dir.path().join("current-new"));
+    moved(&current, 2);
+    let names = dir.path().read_dir().unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let mut names: Vec<_> = names.filter(|name| name.starts_with("current")).collect();
+    names.sort();
+    assert_eq!(names, ["current", "current-new", "current.retired"]);
 }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use openraft::RaftLogReader;
 use openraft::storage::RaftLogStorage;
 use openraft_0_10 as openraft;
+use seawall::Engine;
 use seawall_openraft::v0_10::Log;
 use seawall_openraft::{Intent, Node};
 
@@ -27,12 +28,14 @@ async fn start<Old: RaftLogStorage<Types>>(
             async move |path| open_old(path).map(|(log, owner)| Source::of_node(log, owner)),
             async move |path, is_new| {
                 let intent = if is_new { Intent::NewCluster } else { Intent::Restart };
-                Ok(Log::<Types>::open(&Node::start(path, intent, cluster, &node)?.0, group)?)
+                let (store, _) =
+                    Node::start_from(&Engine::builder(), path, intent, cluster, &node, |_, _| ())?;
+                Ok(Log::<Types>::open(&store, group)?)
             },
         )
         .await?;
     }
-    Ok(Node::start_supervised(dir, intent, cluster, &node)?.0)
+    Ok(Node::start_from(&Engine::builder().supervised(), dir, intent, cluster, &node, |_, _| ())?.0)
 }
 
 #[test]

@@ -279,3 +279,21 @@ async fn a_guard_file_refuses_a_source_that_was_restored_after_the_node_had_run(
     filled(&old, &[1]).await;
     assert_fails(migrate_guarded(&old, &new, 1).await, "has run before");
 }
+
+#[test]
+fn a_guard_file_does_not_record_a_copy_that_may_be_discarded() {
+    let (dir, [old, new]) = temporary(["old", "new"]);
+    open(&old, true);
+    let builder = seawall::Engine::builder().guard_file(dir.path().join("guard"));
+    for _attempt in 0..2 {
+        let handover = Migration::new(&old, &new, 1).begin().unwrap().unwrap();
+        // The application may keep its store below the path, and open it on any thread.
+        let (builder, copy) = (builder.clone(), handover.staging().join("raft"));
+        let opened = std::thread::spawn(move || {
+            builder.create(&copy, &seawall::CreateOptions::new(1, 1))?;
+            builder.open(&copy)?.0.close()
+        });
+        opened.join().unwrap().unwrap();
+    }
+    assert_eq!(dir.path().read_dir().unwrap().count(), 1, "only the source remains");
+}

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail, ensure};
 use crashcheck::program::sandbox;
 use crashcheck::program::stalling::StallingDir;
-use seawall::{CreateOptions, Options};
-use seawall_openraft::Node;
+use seawall::{CreateOptions, Engine};
+use seawall_openraft::{Intent, Node};
 use seawall_testkit::cluster::{ALL as NODES, Call, Network, Peer, Progress, Set, Setup, V0_10};
 use tokio::runtime::{Builder, Runtime};
 
@@ -40,7 +40,8 @@ fn socket(dir: &Path, id: u64) -> PathBuf {
 
 /// Runs one node until openraft stops, as it does when its storage fails.
 async fn serve(dir: &Path, id: u64) -> Result<()> {
-    let (store, _) = Node::open(store(dir, id), 1, id, Options::default())?;
+    let (store, _) =
+        Node::start_from(&Engine::builder(), store(dir, id), Intent::Restart, 1, &id, |_, _| ())?;
     store.engine().abandon_on_stall(STALL_LIMIT, move |since| {
         println!("node {id} gives its store up: no answer from the disk for {} ms", since.as_millis());
     })?;
@@ -123,7 +124,7 @@ fn watch() -> Result<()> {
             first_segment_bytes: 512 << 10,
             ..CreateOptions::new(1, id)
         };
-        Node::create(store(dir.path(), id), &create)?;
+        Engine::create(store(dir.path(), id), &create)?;
     }
     let start = |id: &u64| {
         let started = Command::new(std::env::current_exe()?).arg(dir.path()).arg(id.to_string()).spawn();

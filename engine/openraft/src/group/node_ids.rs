@@ -7,7 +7,7 @@
 use std::any::{Any, TypeId};
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use seawall::vfs::Vfs;
 use seawall::{Digest, Engine, Error, GroupId, WriteBatch};
@@ -56,6 +56,8 @@ pub(crate) struct NodeIds {
     known: Mutex<BTreeMap<u64, Vec<u8>>>,
     /// Whether the store was started with an id of another type.
     own_has_wrong_type: bool,
+    /// The encoded id that the store was started with.
+    pub(crate) own: Option<Arc<[u8]>>,
 }
 
 impl NodeIds {
@@ -69,14 +71,15 @@ impl NodeIds {
             rmp_serde::from_slice::<N>(id).is_ok_and(|typed| encode_id(&typed).is_ok_and(|again| again == id))
         };
         let own_has_wrong_type = !own.is_none_or(has_type);
+        let ids = Self { own_has_wrong_type, own: own.map(Arc::from), ..Self::default() };
         if TypeId::of::<N>() == TypeId::of::<u64>() {
-            return Ok(Self { own_has_wrong_type, ..Self::default() });
+            return Ok(ids);
         }
         let own = own.filter(|_| !own_has_wrong_type);
         let records = engine.records(group, PREFIX)?;
-        let ids = records.iter().filter_map(|(_, value)| Some(parse(value)?.1)).chain(own);
-        let known = Mutex::new(ids.map(|id| (number_of(id), id.to_vec())).collect());
-        Ok(Self { in_records: true, known, own_has_wrong_type })
+        let stored = records.iter().filter_map(|(_, value)| Some(parse(value)?.1)).chain(own);
+        let known = Mutex::new(stored.map(|id| (number_of(id), id.to_vec())).collect());
+        Ok(Self { in_records: true, known, ..ids })
     }
 
     /// Fails if the id that the store was started with cannot be the node's Raft id.

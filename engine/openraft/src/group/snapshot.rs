@@ -18,7 +18,7 @@ use crate::store_state::StoreState;
 
 /// No snapshot fits in less free space than this.
 pub(crate) const MIN_SNAPSHOT_SPACE: u64 = 16 << 10;
-const SPACE_POLL_INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const SPACE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 impl<V: Vfs> Group<V> {
     /// Stores a snapshot. Durable on return. Returns `false`, and changes nothing, if a newer one is stored.
@@ -68,16 +68,24 @@ impl<V: Vfs> Group<V> {
         space.available_bytes < needed_bytes
     }
 
+    /// Gives an operator some time to free space. Returns `false` at once if the store has failed or is being closed.
+    pub(crate) async fn await_space(&self) -> bool {
+        if self.replica.check().is_err() || StoreState::of(&self.engine).is_closing() {
+            return false;
+        }
+        tokio::time::sleep(SPACE_POLL_INTERVAL).await;
+        true
+    }
+
     /// Runs `rebuild` after a read has failed, if the reason is corruption. The next read shows whether that has helped.
     pub(crate) async fn rebuild_corrupt_snapshot<T, E: Display>(
         &self,
         rebuild: impl Future<Output = Result<T, E>>,
     ) {
         while !self.is_snapshot_intact() && self.is_snapshot_too_risky() {
-            if self.replica.check().is_err() || StoreState::of(&self.engine).is_closing() {
+            if !self.await_space().await {
                 return;
             }
-            tokio::time::sleep(SPACE_POLL_INTERVAL).await;
         }
         if !self.is_snapshot_intact()
             && let Err(error) = rebuild.await

@@ -5,8 +5,8 @@
 //! appends go on.
 
 use std::io;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use seawall::vfs::Vfs;
@@ -17,9 +17,10 @@ use super::probes::ProbeQueue;
 use super::{Group, MESSAGE_BYTES};
 use crate::blocking::{self, Lane};
 use crate::retry::retry;
+use crate::store_state::StoreState;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
 pub(crate) struct Watch {
@@ -41,6 +42,12 @@ pub(crate) struct Watch {
     pub(crate) awaits_founding: AtomicBool,
     /// The supervisor lets Raft apply the log, although the group is recovering.
     pub(crate) is_replaying: AtomicBool,
+    /// Nothing would start Raft again, so a write that does not fit waits for space without a limit.
+    pub(crate) outlasts_full_disk: AtomicBool,
+    /// A call of openraft's core is waiting for that reason, so Raft answers nothing.
+    pub(crate) is_core_waiting: AtomicBool,
+    /// Each snapshot that waits for that reason holds a clone.
+    pub(crate) waiting_snapshots: Arc<()>,
 }
 
 impl Watch {
@@ -104,8 +111,17 @@ impl<V: Vfs> Group<V> {
         self.watch.is_shielded() && !self.lost().is_empty()
     }
 
+    /// Whether a write that does not fit must wait, instead of stopping Raft.
+    pub(crate) fn waits_for_space(&self) -> bool {
+        self.watch.outlasts_full_disk.load(Ordering::Relaxed)
+            && self.watch.is_shielded()
+            && self.replica.check().is_ok()
+            && !StoreState::of(&self.engine).is_closing()
+    }
+
     /// Reads what a new state machine would be loaded from, up to the first error. The engine records what is corrupt.
-    async fn find_corruption(&self) {
+    /// Returns whether all of it could be read.
+    pub(crate) async fn find_corruption(&self) -> bool {
         let engine = self.engine.clone();
         let replica = self.replica.clone();
         let group = self.id;
@@ -117,7 +133,7 @@ impl<V: Vfs> Group<V> {
             }
             seawall::Result::Ok(())
         };
-        drop(blocking::run(&self.engine, Lane::Maintenance, read).await);
+        matches!(blocking::run(&self.engine, Lane::Maintenance, read).await, Ok(Ok(())))
     }
 
     /// A founder must compact the old cluster's log before it can lead.

@@ -2,7 +2,8 @@
 //!
 //! openraft has no way to refuse an entry: an error stops the group, and while `append` waits the group does nothing
 //! else. So an append that finds the disk full tries each way out in turn. Entries that Raft itself needs use the
-//! snapshot headroom. Then entries that the stored snapshot covers are purged. Only after a timeout is it an error.
+//! snapshot headroom. Then entries that the stored snapshot covers are purged. After a timeout it is an error,
+//! unless the supervisor could not start Raft again: then it waits until there is space.
 
 use std::io;
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use seawall::{
     Digest, Entry, EntryKind, Error, Index, LogId, MergePolicy, Outcome, Result, Ticket, WriteBatch,
 };
 
+use super::watch::RETRY_INTERVAL;
 use super::{Group, Id, NEVER, io_error, purged};
 use crate::blocking::{self, Lane};
 use crate::records::Changes;
@@ -52,8 +54,14 @@ impl<V: Vfs> Group<V> {
 
     /// Sleeps until the next attempt of an append, or returns the error that stops Raft.
     async fn await_retry(&self, backoff: &mut Backoff, error: Error) -> io::Result<()> {
-        let is_temporary = matches!(error, Error::NoSpace { .. } | Error::OutOfDescriptors { .. });
+        let lacks_space = matches!(error, Error::NoSpace { .. });
+        let is_temporary = lacks_space || matches!(error, Error::OutOfDescriptors { .. });
         match backoff.wait(io_error(error)).await {
+            Err(_) if lacks_space && self.waits_for_space() => {
+                self.watch.is_core_waiting.store(true, Ordering::Relaxed);
+                tokio::time::sleep(RETRY_INTERVAL).await;
+                Ok(())
+            }
             Err(_) if is_temporary && self.must_outlast_error().await => Ok(()),
             waited => waited,
         }
@@ -70,7 +78,13 @@ impl<V: Vfs> Group<V> {
 
     /// Submits entries in as few batches as their size allows. Returns the ticket of the last batch, which also has
     /// the staged records.
-    pub(crate) async fn append(&self, mut entries: &[Entry]) -> io::Result<Ticket<V>> {
+    pub(crate) async fn append(&self, entries: &[Entry]) -> io::Result<Ticket<V>> {
+        let appended = self.append_in_batches(entries).await;
+        self.watch.is_core_waiting.store(false, Ordering::Relaxed);
+        appended
+    }
+
+    async fn append_in_batches(&self, mut entries: &[Entry]) -> io::Result<Ticket<V>> {
         let changes = self.take_staged();
         self.check_intact()?;
         self.watch.note_activity();
@@ -306,13 +320,18 @@ impl<V: Vfs> Group<V> {
         while self.snapshot_id().is_ok_and(|id| id.is_none_or(|id| id.index < index))
             || self.is_own_snapshot_before(upto).await?
         {
-            if waited > TIMEOUT {
+            if Arc::strong_count(&self.watch.waiting_snapshots) > 1 && self.waits_for_space() {
+                self.watch.is_core_waiting.store(true, Ordering::Relaxed);
+                waited = Duration::ZERO;
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            } else if waited > TIMEOUT {
                 let group = self.snapshot_group();
                 return Err(io_error(Error::NotCovered { group, index, covered: None }));
             }
             tokio::time::sleep(POLL).await;
             waited += POLL;
         }
+        self.watch.is_core_waiting.store(false, Ordering::Relaxed);
         Ok(())
     }
 }

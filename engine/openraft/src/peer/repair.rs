@@ -4,34 +4,23 @@
 
 use std::fmt::Display;
 use std::io;
-use std::ops::Range;
 use std::sync::Arc;
 
-use seawall::replica::supervised::STEP_BYTES;
+use seawall::Lost;
+use seawall::replica::supervised::{Outcome, copy_chunks, copy_entries};
 use seawall::vfs::Vfs;
-use seawall::{Entry, Lost};
 
+use super::Remote;
 use crate::entries::Types;
 use crate::group::{Group, Id, io_error};
 use crate::retry::retry_blocking;
 use crate::shipment::Purpose;
-use crate::transport::{Pull, Transport};
-
-/// The forms in which a corrupt entry may have been stored.
-#[derive(Clone, Copy)]
-pub(crate) enum Encodings {
-    Current,
-    All,
-}
+use crate::transport::Transport;
 
 impl<V: Vfs> Group<V> {
     /// Repairs whatever the group has lost, with one peer.
     pub(crate) async fn repair_from<T: Types>(self: &Arc<Self>, mut peer: impl Transport) -> io::Result<()> {
-        let stored = self.copy_entries::<T>(&mut peer).await;
-        let copied = match &stored {
-            Ok(_) => self.copy_chunks(&mut peer).await,
-            Err(_) => Ok(()),
-        };
+        let copied = self.take_copies::<T>(&mut peer).await;
         if !self.lost().is_empty() {
             let repair =
                 |group: &Self| group.replica.repair_locally().map(|()| group.remove_staged_snapshot());
@@ -42,8 +31,7 @@ impl<V: Vfs> Group<V> {
             return self.raise_vote_to_snapshot::<T>().await;
         };
         // If the copies could not be stored, a snapshot may still fit, and frees the corrupt segment.
-        let not_stored = stored?.err();
-        copied?;
+        let not_stored = copied?;
         let remains = |why: &dyn Display| match &not_stored {
             Some(error) => {
                 format!("{lost} could not be repaired: its copy was not stored ({error}), and {why}")
@@ -57,6 +45,24 @@ impl<V: Vfs> Group<V> {
             return Ok(());
         }
         Err(io::Error::new(io::ErrorKind::InvalidData, remains(&"the peer's snapshot is too old")))
+    }
+
+    /// Returns the error with which the copy of an entry has failed to be stored, if any.
+    async fn take_copies<T: Types>(
+        self: &Arc<Self>,
+        peer: &mut impl Transport,
+    ) -> io::Result<Option<io::Error>> {
+        let mut peer = Remote::<T, V, _>::new(self, peer, Purpose::Repair);
+        let not_stored = loop {
+            match copy_entries(&mut peer).await {
+                Ok(Outcome::Unfinished) => {}
+                Ok(_) => break None,
+                Err(error) if peer.has_store_failed => break Some(error),
+                Err(error) => return Err(error),
+            }
+        };
+        while !self.is_snapshot_intact() && copy_chunks(&mut peer).await? == Outcome::Unfinished {}
+        Ok(not_stored)
     }
 
     pub(crate) fn is_snapshot_intact(&self) -> bool {
@@ -86,73 +92,6 @@ impl<V: Vfs> Group<V> {
         .await?
     }
 
-    /// The peer's copies of the entries in these ranges, each in these encodings. Stops after about one step's worth.
-    pub(crate) async fn fetch_copies<T: Types>(
-        &self,
-        peer: &mut impl Transport,
-        ranges: Vec<Range<u64>>,
-        encodings: Encodings,
-    ) -> io::Result<Vec<Vec<Entry>>> {
-        let encode = |entries: Vec<T::Entry>| match encodings {
-            Encodings::Current => {
-                Ok(self.encode::<T>(&entries)?.into_iter().map(|entry| vec![entry]).collect())
-            }
-            Encodings::All => self.encodings::<T>(&entries),
-        };
-        let mut all = Vec::new();
-        let mut bytes = 0;
-        for mut range in ranges {
-            while !range.is_empty() && bytes < STEP_BYTES {
-                let entries = self.fetch::<T>(peer, (range.start, range.end), Purpose::Repair).await?;
-                let Some(mut copies) = entries.and_then(|entries| encode(entries).ok()) else { break };
-                let next = copies.last().and_then(|last| Some(last.first()?.id.index.0));
-                let Some(next) = next.filter(|next| *next > range.start) else { break };
-                range.start = next;
-                let is_own = |copy: &Entry| self.id_at(copy.id.index).is_ok_and(|id| id == Id::of(copy));
-                copies.retain(|encodings| encodings.first().is_some_and(is_own));
-                bytes += copies.iter().map(|encodings| encodings[0].data.len()).sum::<usize>();
-                all.extend(copies);
-            }
-        }
-        Ok(all)
-    }
-
-    /// Takes the peer's copies of the corrupt entries that it has intact. Each repair rewrites a segment, so they are stored
-    /// together. The inner error means that a copy has arrived, but could not be stored.
-    pub(crate) async fn copy_entries<T: Types>(
-        self: &Arc<Self>,
-        peer: &mut impl Transport,
-    ) -> io::Result<io::Result<()>> {
-        loop {
-            let lost = self.lost_entries();
-            let copies = self.fetch_copies::<T>(peer, lost.clone(), Encodings::All).await?;
-            if copies.is_empty() {
-                return Ok(Ok(()));
-            }
-            match self.blocking(move |group| group.repair(&copies)).await? {
-                // A copy that does not match the stored checksum is left to a snapshot.
-                Err(error) if is_mismatch(&error) => return Ok(Ok(())),
-                Err(error) => return Ok(Err(error)),
-                Ok(_) if self.lost_entries() == lost => return Ok(Ok(())),
-                Ok(_) => {}
-            }
-        }
-    }
-
-    /// Takes the peer's copies of the corrupt chunks.
-    pub(crate) async fn copy_chunks(self: &Arc<Self>, peer: &mut impl Transport) -> io::Result<()> {
-        let damaged = if self.is_snapshot_intact() { Vec::new() } else { self.damaged_chunks().await? };
-        for hash in damaged {
-            // The peer's snapshot may be of another index, and have only some of these chunks. Go on if it still answers.
-            let Ok(((), chunk)) = self.ask(peer, Pull::Chunk(hash.0)).await else {
-                self.call(peer, Pull::NOTHING).await?;
-                continue;
-            };
-            self.blocking(move |group| group.replica.repair_chunk(&chunk)).await?.map_err(io_error)?;
-        }
-        Ok(())
-    }
-
     /// Takes the peer's snapshot in place of all that it covers.
     pub(crate) async fn repair_with_snapshot<T: Types>(
         self: &Arc<Self>,
@@ -173,10 +112,4 @@ impl<V: Vfs> Group<V> {
         let meta = self.blocking(move |group| group.snapshot_meta()).await?.ok().flatten();
         Ok(meta.map(|meta| T::snapshot_id(&self.node_ids, &meta)).transpose()?.flatten())
     }
-}
-
-fn is_mismatch(error: &io::Error) -> bool {
-    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
-    matches!(cause, Some(seawall::Error::RepairMismatch { .. } | seawall::Error::Conflict { .. }))
-        || error.kind() == io::ErrorKind::InvalidInput
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::io;
+use std::time::Duration;
 
 use seawall::replica::supervised::Configuration;
 use serde::de::DeserializeOwned;
@@ -89,6 +90,9 @@ pub(crate) struct View {
     /// The entry that its membership comes from.
     pub(crate) membership: Option<Id>,
 }
+
+/// Raft's queue of requests can be full for as long as an append waits for space. The supervisor asks again later.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A leader has a quorum if one has acknowledged it within this time.
 pub(crate) const QUORUM_ACK_MILLIS: u64 = 5000;

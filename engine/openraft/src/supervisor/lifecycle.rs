@@ -55,7 +55,10 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             let started = self.unless_failed(start(Arc::new(config))).await?.map_err(|e| format!("{e:#}"));
             let stop = match started {
                 Ok(raft) => self.operate(raft, Some(policy), snapshot_pause, call).await?,
-                Err(why) => Stop::Failed(why),
+                Err(why) => {
+                    self.release_machine();
+                    Stop::Failed(why)
+                }
             };
             self.stop_raft().await?;
             if began.elapsed() >= STABLE {

@@ -6,12 +6,13 @@
 use std::convert::Infallible;
 use std::io;
 use std::pin::pin;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::select_ok;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use seawall::replica::supervised::Supervised;
-use seawall::replica::{Fault, Summary};
+use seawall::replica::{Fault, Role, Summary};
 use seawall::vfs::Vfs;
 use serde::de::IgnoredAny;
 use tokio::time::{Instant, sleep, timeout};
@@ -63,7 +64,9 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         }
     }
 
-    fn describe(&self, summary: Summary) -> io::Result<Vec<u8>> {
+    fn describe(&self, mut summary: Summary) -> io::Result<Vec<u8>> {
+        // A large entry may not fit before the disk counts as low on space.
+        summary.is_low_on_space |= self.group.watch.is_core_waiting.load(Ordering::Relaxed);
         let stored = self.group.snapshot_index();
         let state = self.state();
         let roster = codec::encode_message(&state.roster).unwrap_or_default();
@@ -88,8 +91,8 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         } else {
             self.core.on_request(&caller.summary)?
         };
-        // A caller with another history finds that in the reply.
-        if is_admitted {
+        // A caller with another history finds that in the reply. An old copy may have to call members that it has forgotten.
+        if is_admitted || (!self.core.is_current() && caller.summary.members.contains(own.node)) {
             let node = caller.summary.node;
             self.state().status.has_found_cluster |= caller.summary.commit > 0;
             // The caller may belong to another cluster that once had this address. The node at the known address comes first.
@@ -114,14 +117,28 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         }
     }
 
-    /// Fails if the peer has another history, or either node's store is not accepted.
-    pub(super) async fn check_peer(&self, mut peer: impl Transport) -> io::Result<()> {
+    /// Fails if the peer is not the expected node or has another history, or if either node's store is not accepted.
+    pub(super) async fn check_peer(&self, expected: Option<u64>, mut peer: impl Transport) -> io::Result<()> {
         self.refresh();
         // The first reply shows which node it is.
         let mut own = self.core.summary()?;
         for attempt in 0..CHECK_ATTEMPTS {
-            let Some(other) = self.exchange(own.clone(), &mut peer).await? else { return Ok(()) };
+            let other = match self.exchange(own.clone(), &mut peer).await {
+                Ok(Some(other)) => other,
+                // The peer has no supervisor: it serves only its log, or has answered that it lacks the RPC.
+                Ok(None) => return self.check_unsupervised(expected),
+                Err(e) if e.kind() == io::ErrorKind::Unsupported && attempt == 0 => {
+                    return self.check_unsupervised(expected);
+                }
+                Err(e) => return Err(e),
+            };
             let node = other.summary.node;
+            // Raft would count that node's acknowledgements twice.
+            if expected.is_some_and(|expected| expected != node) {
+                return Err(invalid_data(format!(
+                    "node {node} has replied in place of the peer: check the address"
+                )));
+            }
             if own.conflicts_with(&other.summary)
                 || !self.core.on_reply(node, &node, Some(other.summary.clone()), None)
             {
@@ -130,6 +147,10 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             }
             self.learn(&other);
             self.act_on_greeting().await;
+            // openraft queues every request while an append waits, and each may hold megabytes.
+            if other.summary.is_low_on_space && other.summary.role == Role::Stopped {
+                return Err(io::Error::new(io::ErrorKind::ConnectionRefused, "the peer's disk is full"));
+            }
             if self.core.is_accepted_by(node) && self.core.recognizes(&other.summary) {
                 return Ok(());
             }
@@ -140,10 +161,26 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         Err(io::Error::new(io::ErrorKind::ConnectionRefused, why))
     }
 
+    /// A proxy may answer for a peer that it cannot reach. That must not end a refusal.
+    fn check_unsupervised(&self, expected: Option<u64>) -> io::Result<()> {
+        let Some(node) = expected else { return Ok(()) };
+        self.core.on_missing_rpc(node);
+        if self.core.doubts(node) {
+            let why =
+                "the peer has no supervisor, and either it has been refused or this node must catch up first";
+            return Err(io::Error::new(io::ErrorKind::ConnectionRefused, why));
+        }
+        Ok(())
+    }
+
     fn learn(&self, peer: &Description) {
+        let is_stranger = self.addresses_of(peer.summary.node).is_empty();
         let mut state = self.state();
         state.status.has_found_cluster |= peer.summary.commit > 0;
-        if peer.summary.members.index > state.reported.index.max(state.roster.index)
+        // A node that has begun again with a wrong list has a membership that is as new as the real one.
+        let index = peer.summary.members.index;
+        if (index > state.reported.index.max(state.roster.index)
+            || (is_stranger && index >= state.reported.index))
             && let Ok(roster) = codec::decode::<RosterOf<R>>(&peer.roster)
         {
             state.reported = roster;
@@ -162,7 +199,10 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         let state = self.state();
         let needs_seeds = state.raft.is_none() || state.roster.nodes.is_empty();
         let seeds = state.seeds.iter().filter(|_| needs_seeds).cloned();
-        let reported = state.reported.addresses().filter(|_| state.reported.index > state.roster.index);
+        let is_stranger =
+            state.raft.is_none() && state.roster.addresses().all(|(id, _)| node_number(&id) != number);
+        let reported =
+            state.reported.addresses().filter(|_| is_stranger || state.reported.index > state.roster.index);
         let mut all = Vec::new();
         for address in seeds.chain(reported).chain(state.roster.addresses()) {
             if node_number(&address.0) == number && !all.contains(&address) {
@@ -243,6 +283,9 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                 timeout(LATE_TIMEOUT, first_reply).await.unwrap_or_else(|late| Err(late.into()))
             }
         };
+        if reply.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::Unsupported) {
+            self.core.on_missing_rpc(node);
+        }
         let Ok(((address, reply), _)) = reply else { return };
         self.core.record_latency(node, began.elapsed());
         if self.core.on_reply(node, &id, reply.as_ref().map(|reply| reply.summary.clone()), None) {

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::atomic::Ordering;
 
 use seawall::replica::supervised::{
-    Assembled, Assembly, Continuation, Outcome, Remedy, STEP_BYTES, Supervised,
+    Assembled, Assembly, Change, Log, Outcome, Remedy, STEP_BYTES, Supervised, Task,
 };
 use seawall::replica::{Role, Summary};
 use seawall::vfs::Vfs;
@@ -14,7 +14,7 @@ use super::handle::Handle;
 use super::state::Shared;
 use crate::entries::Types;
 use crate::group::{Group, Id, encode_id, io_error};
-use crate::peer::Encodings;
+use crate::peer::Remote;
 use crate::shipment::Purpose;
 use crate::transport::Pull;
 use crate::{Transport, node_number};
@@ -80,16 +80,12 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
     ) -> io::Result<Outcome> {
         let group = &self.group;
         match remedy {
-            Remedy::ReadLog => self.read_log().await?,
+            Remedy::ReadLog => {
+                let read = self.read_log().await;
+                self.state().has_read_log = read.is_ok();
+                read?;
+            }
             Remedy::RepairLocally => self.repair_locally().await?,
-            Remedy::CopyEntries { peer, is_shared: true } => {
-                self.share_copies(&mut self.link(peer, call)?).await?
-            }
-            Remedy::CopyEntries { peer, .. } => {
-                group.copy_entries::<R::Types>(&mut self.link(peer, call)?).await??
-            }
-            Remedy::StoreCopies => self.blocking(Supervised::store_copies).await?.map_err(io_error)?,
-            Remedy::CopyChunks { peer } => group.copy_chunks(&mut self.link(peer, call)?).await?,
             Remedy::RaiseTerm(term) => self.raise_term(term).await?,
             Remedy::Discard { from, term } => {
                 self.raise_term(term).await?;
@@ -102,14 +98,6 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                 } else if self.core.summary_of(peer).is_some_and(|peer| peer.role != Role::Stopped) {
                     group.ask::<()>(&mut link, Pull::Snapshot).await?;
                 }
-            }
-            // The peer has a supervisor, so it checks that its entries survive the transfer.
-            Remedy::ReplaceEntries { peer } => {
-                let mut link = self.link(peer, call)?;
-                let copies = group
-                    .fetch_copies::<R::Types>(&mut link, group.lost_entries(), Encodings::Current)
-                    .await?;
-                self.blocking(move |core| core.replace_entries(&copies.concat())).await?.map_err(io_error)?;
             }
             Remedy::DropSnapshot if group.is_snapshot_intact() => {}
             Remedy::DropSnapshot => {
@@ -131,13 +119,14 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                 }
                 Some(_) => {}
             },
-            Remedy::AdoptLog { peer, last, is_newer } => {
-                return self.adopt_log(peer, &mut self.link(peer, call)?, last, is_newer).await;
-            }
-            Remedy::CompareEntries { peer, first, last } => {
-                if let Some(index) = self.find_other_entry(&mut self.link(peer, call)?, first, last).await? {
-                    self.blocking(move |core| core.on_other_entry(peer, index)).await?;
-                }
+            Remedy::Ask(peer, task) => {
+                let purpose = match task {
+                    Task::AdoptLog { .. } | Task::CompareEntries { .. } => Purpose::Adoption,
+                    Task::CopyEntries { .. } | Task::CopyChunks | Task::ReplaceEntries => Purpose::Repair,
+                };
+                let mut link = self.link(peer, call)?;
+                let mut remote = Remote::<R::Types, V, _>::new(group, &mut link, purpose);
+                return self.core.perform(task, peer, &mut remote, self).await;
             }
             Remedy::CommitToken { peer } => {
                 let (token, _) = self.core.token();
@@ -145,11 +134,11 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                     group.ask(&mut self.link(peer, call)?, Pull::Commit(token)).await?;
                 self.core.on_token_committed(index.saturating_add(1));
             }
-            Remedy::MakeStale => self.blocking(Supervised::make_stale).await?.map_err(io_error)?,
-            Remedy::MakeCurrent { generation } => {
-                self.blocking(move |core| core.make_current(generation)).await?.map_err(io_error)?;
-                let has_fetched = group.status()?.last.index.0 > 1;
-                self.state().status.catch_ups += u64::from(has_fetched);
+            Remedy::Record(change) => {
+                self.blocking(move |core| core.record(change)).await?.map_err(io_error)?;
+                let has_caught_up =
+                    matches!(change, Change::MakeCurrent { .. }) && group.status()?.last.index.0 > 1;
+                self.state().status.catch_ups += u64::from(has_caught_up);
             }
         }
         Ok(Outcome::Finished)
@@ -213,13 +202,10 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         }
         repaired
     }
+}
 
-    /// Keeps the copies in the encoding that the store writes today. The group repairs any older one by itself afterwards.
-    async fn share_copies(&self, link: &mut impl Transport) -> io::Result<()> {
-        let ranges = self.core.wanted_copies().iter().map(|range| range.start() - 1..*range.end()).collect();
-        let copies = self.group.fetch_copies::<R::Types>(link, ranges, Encodings::Current).await?;
-        self.blocking(move |core| core.keep_copies(copies.into_iter().flatten())).await?.map_err(io_error)
-    }
+impl<R: Handle, V: Vfs> Log for Shared<R, V> {
+    type Error = io::Error;
 
     /// The node votes for itself, which promises nothing to any other.
     async fn raise_term(&self, term: u64) -> io::Result<()> {
@@ -231,75 +217,35 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         self.group.raise_vote::<R::Types>(Id { index: 0, term, node }).await
     }
 
-    async fn adopt_log(
-        &self,
-        peer: u64,
-        link: &mut impl Transport,
-        last: u64,
-        is_newer: bool,
-    ) -> io::Result<Outcome> {
+    async fn append(&self, entries: &[Entry]) -> io::Result<()> {
         let group = &self.group;
-        let own_last = group.state()?.1;
-        let mut adoption = self.core.adoption(peer, last);
-        loop {
-            let (from, to) = match adoption.wanted() {
-                Ok(range) => range.into_inner(),
-                Err(outcome) => return Ok(outcome),
-            };
-            let entries = group.fetch::<R::Types>(link, (from - 1, to), Purpose::Adoption).await?;
-            let entries = group.encode::<R::Types>(&entries.unwrap_or_default())?;
-            let (new, is_conflict) = match adoption.compare(&entries) {
-                Continuation::Append(new) => (new, false),
-                Continuation::Conflict(new) => (new, true),
-                Continuation::End(outcome) => return Ok(outcome),
-            };
-            let Some(newest) = new.last().map(Id::of) else { continue };
-            if let Some(own) = own_last.filter(|own| is_conflict && !self.is_later_leader(newest, *own)) {
-                if !is_newer {
-                    return Ok(Outcome::Finished);
-                }
-                // The deposed leader must not go on from entries that this log no longer has.
-                self.raise_term(own.term + 1).await?;
-            }
-            group.raise_vote::<R::Types>(newest).await?;
-            if is_conflict {
-                group.truncate(Id::of(&new[0]).index).await?;
-            }
-            // Raft assumes that the log it starts with is durable, even if only a part of these entries fits.
-            let appended = group.append(new).await.map(drop);
-            group.sync().await.and(appended)?;
+        let Some((first, last)) = entries.first().zip(entries.last()) else { return Ok(()) };
+        group.raise_vote::<R::Types>(Id::of(last)).await?;
+        if first.id.index <= group.status()?.last.index {
+            group.truncate(Id::of(first).index).await?;
         }
+        let appended = group.append(entries).await.map(drop);
+        group.sync().await.and(appended)
     }
 
-    /// The first entry that has the same id on the peer, and provably other contents.
-    async fn find_other_entry(
-        &self,
-        link: &mut impl Transport,
-        first: u64,
-        last: u64,
-    ) -> io::Result<Option<u64>> {
-        let group = &self.group;
-        let own = group
-            .blocking(move |it| it.read_intact(Index(first), Index(last + 1), STEP_BYTES as u64))
-            .await??;
-        let theirs = group.fetch::<R::Types>(link, (first - 1, last), Purpose::Adoption).await?;
-        let theirs = group.encode::<R::Types>(&theirs.unwrap_or_default())?;
+    fn is_later(&self, entry: &Entry) -> bool {
+        let Ok((_, Some(last))) = self.group.state() else { return false };
+        let id = Id::of(entry);
+        let leader = |id: Id| self.group.node_ids.id::<<R::Types as Types>::NodeId>(id.node).ok();
+        id.term > last.term
+            || (id.term == last.term && !R::Types::has_one_leader_per_term() && leader(id) > leader(last))
+    }
+
+    fn differ(&self, own: &Entry, copy: &Entry) -> bool {
         // Decoding removes a codec's nonce, and sorting removes the order of a hash map.
         let contents = |entry: &Entry| {
-            let mut bytes = rmp_serde::to_vec(&group.decode::<R::Types>(entry).ok()?).ok()?;
+            let mut bytes = rmp_serde::to_vec(&self.group.decode::<R::Types>(entry).ok()?).ok()?;
             bytes.sort_unstable();
             Some(bytes)
         };
-        let differs = |entry: &&Entry| {
-            let copy = theirs.iter().find(|copy| Id::of(copy) == Id::of(entry) && copy.data != entry.data);
-            let Some(other) = copy.and_then(contents) else { return false };
-            contents(entry).is_some_and(|bytes| bytes != other && contents(entry) == Some(bytes))
-        };
-        Ok(own.iter().find(differs).map(|entry| entry.id.index.0))
-    }
-
-    fn is_later_leader(&self, a: Id, b: Id) -> bool {
-        let leader = |id: Id| self.group.node_ids.id::<<R::Types as Types>::NodeId>(id.node).ok();
-        a.term > b.term || (a.term == b.term && !R::Types::has_one_leader_per_term() && leader(a) > leader(b))
+        own.data != copy.data
+            && contents(own)
+                .zip(contents(copy))
+                .is_some_and(|(bytes, other)| bytes != other && contents(own) == Some(bytes))
     }
 }

@@ -46,15 +46,17 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         pause: Pause,
         call: &impl Fn(R::NodeId, R::Node, Vec<u8>) -> F,
     ) -> io::Result<Stop> {
-        let _shield = self.shield();
+        let shield = self.shield();
         if !self.may_elect() {
             raft.allow_elections(false);
         }
-        {
+        let keeper = {
             let mut state = self.state();
             state.raft = Some(raft.clone());
             state.status.starts += 1;
-        }
+            state.has_read_log = false;
+            state.keeper.take()
+        };
         let mut run = Run {
             shared: self,
             raft: &raft,
@@ -65,7 +67,26 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             handover: None,
             applied: 0,
         };
-        run.watch(call).await
+        let stop = run.watch(call).await;
+        // A call of the state machine may be waiting behind the shield, and would keep openraft from dropping it.
+        drop(shield);
+        let Some(keeper) = keeper else { return stop };
+        let has_stopped = raft.view().stop.is_some() || raft.has_ended();
+        // Only a stop that the core has ordered follows a check of the store, and that check may have failed.
+        if !has_stopped && stop.is_ok() && self.state().has_read_log {
+            keeper.release();
+            return stop;
+        }
+        let outlasts_unsaved = matches!(stop, Ok(Stop::Failed(_)));
+        let save = async {
+            if !has_stopped {
+                self.take_raft();
+                raft.stop().await;
+            }
+            keeper.finish(outlasts_unsaved).await;
+        };
+        self.unless_unwritable(save).await?;
+        stop
     }
 }
 
@@ -82,6 +103,8 @@ impl<R: Handle, V: Vfs> Run<'_, R, V> {
             shared.check()?;
             if !shared.group.lost().is_empty() {
                 return Ok(Stop::Repair);
+            } else if shared.core.is_shutting_down() && watch.is_core_waiting.load(Ordering::Relaxed) {
+                return Ok(Stop::Requested);
             }
         }
         let mut must_step = true;
@@ -101,7 +124,12 @@ impl<R: Handle, V: Vfs> Run<'_, R, V> {
                 || shared.core.is_low_on_space()
                 || self.compactor.has_deferred_snapshots();
             let is_compacting = may_be_due && self.compactor.compact_if_due(shared, self.raft, &view).await;
-            if !self.is_ready && !shared.core.is_replaying() {
+            if watch.is_core_waiting.load(Ordering::Relaxed) {
+                // Raft answers nothing now, so to the application and the peers it counts as stopped.
+                self.is_ready = false;
+                shared.state().is_ready = false;
+                shared.report("the disk is full, and a write is waiting: free some space".into());
+            } else if !self.is_ready && !shared.core.is_replaying() {
                 Box::pin(self.get_ready(&view, is_compacting)).await;
                 must_step |= self.is_ready;
             }

@@ -158,8 +158,7 @@ impl Compactor {
             self.is_log_large |= is_large;
             self.request_snapshot(group, raft, view).await;
         }
-        let is_released = self.policy.is_some() && group.has_released_entries();
-        let must_purge = (low.is_some() || is_released) && self.durable > view.purged;
+        let must_purge = (low.is_some() || group.has_released_entries()) && self.durable > view.purged;
         if must_purge {
             Box::pin(raft.purge(self.durable)).await;
         }

@@ -5,14 +5,16 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use seawall::replica::Role;
 use seawall::replica::supervised::{Library, RaftState, Supervised};
+use seawall::replica::{Fault, Role};
 use seawall::vfs::Vfs;
 use tokio::sync::{Notify, RwLock, oneshot};
 use tokio::time::{Instant, sleep};
 
 use super::handle::{Handle, RosterOf, View};
 use crate::blocking::{self, Lane};
+use crate::door::keeper::Keeper;
+use crate::door::storage::Storage;
 use crate::entries::Types;
 use crate::group::{Group, Id};
 use crate::node_number;
@@ -38,6 +40,9 @@ pub struct SupervisorStatus {
     /// The last log index of a snapshot that could not be stored, and is kept in memory. It may be the last copy of corrupt data,
     /// so free some space instead of restarting the node.
     pub unsaved_snapshot: Option<u64>,
+    /// The [numbers](crate::node_number) of the peers that run an earlier release, or have no supervisor. They are admitted
+    /// without a proof of their history, so an old copy of one may go unnoticed.
+    pub unprotected_peers: Vec<u64>,
 }
 
 /// A peer that has answered a probe while this group was in trouble.
@@ -49,8 +54,11 @@ pub(super) struct Peer<R: Handle> {
     pub(super) snapshot: u64,
 }
 
-pub(super) struct State<R: Handle> {
+pub(super) struct State<R: Handle, V: Vfs> {
     pub(super) raft: Option<R>,
+    /// Set if the state machine is wrapped. The keeper is that of the Raft which is being started.
+    pub(super) storage: Option<Arc<Storage<V>>>,
+    pub(super) keeper: Option<Keeper>,
     /// Whether the application may use that Raft yet.
     pub(super) is_ready: bool,
     /// The application has last asked for Raft when there was none.
@@ -70,6 +78,8 @@ pub(super) struct State<R: Handle> {
     /// The last index that a durable snapshot is known to cover.
     pub(super) snapshot: u64,
     pub(super) is_corrupt: bool,
+    /// The snapshot and the log were read since Raft started, and the last attempt has succeeded.
+    pub(super) has_read_log: bool,
     /// For how many seconds the cluster has had another address for this node than the application.
     pub(super) seconds_moved: u32,
     pub(super) status: SupervisorStatus,
@@ -81,11 +91,13 @@ pub(super) struct Shared<R: Handle, V: Vfs> {
     pub(super) id: R::NodeId,
     leader_tag: u64,
     pub(super) command: fn(String) -> R::Command,
-    state: Mutex<State<R>>,
+    state: Mutex<State<R, V>>,
     /// Notified when a Raft becomes ready, at a shutdown, and when the supervisor ends.
     pub(super) changed: Notify,
     /// `run`, `prepare` and `watch` hold a read lock, so that a shutdown can wait for them.
     pub(super) activity: RwLock<()>,
+    /// Held by a call of `start`.
+    pub(super) starting: tokio::sync::Mutex<()>,
 }
 
 /// Hides corruption from Raft until it is dropped.
@@ -105,6 +117,8 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
     pub(super) fn new(group: Arc<Group<V>>, id: R::NodeId, command: fn(String) -> R::Command) -> Self {
         let state = State {
             raft: None,
+            storage: None,
+            keeper: None,
             is_ready: false,
             was_missed: false,
             has_ended: false,
@@ -118,6 +132,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             next_second: None,
             snapshot: 0,
             is_corrupt: false,
+            has_read_log: false,
             seconds_moved: 0,
             status: SupervisorStatus::default(),
         };
@@ -135,10 +150,11 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             state: state.into(),
             changed: Notify::new(),
             activity: RwLock::new(()),
+            starting: tokio::sync::Mutex::new(()),
         }
     }
 
-    pub(super) fn state(&self) -> MutexGuard<'_, State<R>> {
+    pub(super) fn state(&self) -> MutexGuard<'_, State<R, V>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -210,17 +226,35 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         self.core.check().map_err(io::Error::other)
     }
 
-    /// Waits for something that may be stuck on the disk, unless the store is abandoned first. The future is boxed, which keeps
-    /// the task of an idle group small.
+    /// Waits for something that may be stuck on the disk, unless the store is abandoned or the group diverges first.
     pub(super) fn unless_failed<T>(
         &self,
         work: impl Future<Output = T>,
+    ) -> impl Future<Output = io::Result<T>> {
+        self.unless_faulty(work, |_| true)
+    }
+
+    /// The same for work that a group must finish even if it has diverged.
+    pub(super) fn unless_unwritable<T>(
+        &self,
+        work: impl Future<Output = T>,
+    ) -> impl Future<Output = io::Result<T>> {
+        self.unless_faulty(work, Fault::affects_store)
+    }
+
+    /// The future is boxed, which keeps the task of an idle group small.
+    fn unless_faulty<T>(
+        &self,
+        work: impl Future<Output = T>,
+        ends_wait: fn(&Fault) -> bool,
     ) -> impl Future<Output = io::Result<T>> {
         Box::pin(async move {
             let failed = async {
                 loop {
                     sleep(POLL_INTERVAL).await;
-                    self.check()?;
+                    if let Some(fault) = self.core.check().err().filter(ends_wait) {
+                        return Err(io::Error::other(fault));
+                    }
                 }
             };
             tokio::select! {

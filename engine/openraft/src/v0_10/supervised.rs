@@ -23,7 +23,7 @@ use super::types::{Of, log_id, position};
 use super::{AnyConfig, Log, Meta, decode_meta, header};
 use crate::group::{Id, NodeIds, cast};
 use crate::own_snapshots::Hook;
-use crate::supervisor::handle::{Handle, Policy, QUORUM_ACK_MILLIS, Roster, Stop, View};
+use crate::supervisor::handle::{Handle, Policy, QUORUM_ACK_MILLIS, REQUEST_TIMEOUT, Roster, Stop, View};
 use crate::{Node, OwnSnapshots, Supervisor, codec, found, node_number, shared};
 
 shared::define_supervised_methods!(AnyConfig);
@@ -57,6 +57,7 @@ impl<C: AnyConfig> Log<C> {
 impl<C: AnyConfig, V: Vfs> Log<C, V> {
     /// The supervisor of this group on node `id`. `command` must build a command that contains the given string, and changes
     /// nothing that matters: a replacement has two of them committed.
+    #[doc(hidden)]
     #[must_use]
     pub fn supervisor<SM: RaftStateMachine<C>>(
         &self,
@@ -147,6 +148,6 @@ impl<C: AnyConfig, SM: RaftStateMachine<C>> Handle for Raft<C, SM> {
     }
 
     async fn hand_over(&self, to: C::NodeId) {
-        drop(self.trigger().transfer_leader(to).await);
+        drop(tokio::time::timeout(REQUEST_TIMEOUT, self.trigger().transfer_leader(to)).await);
     }
 }

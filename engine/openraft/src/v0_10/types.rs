@@ -17,6 +17,7 @@ use crate::group::{Id, NodeIds};
 use crate::{codec, node_number};
 
 /// The leader in a log id. It is implemented for both of openraft's own kinds.
+#[doc(hidden)]
 pub trait Leader {
     /// Whether a term has one leader at most.
     const ONE_A_TERM: bool;

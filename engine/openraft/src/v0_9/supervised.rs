@@ -20,7 +20,7 @@ use super::ids::{Of, decode_meta, log_id, position};
 use super::{Log, Meta, header};
 use crate::group::{Id, NodeIds};
 use crate::own_snapshots::Hook;
-use crate::supervisor::handle::{Handle, Policy, QUORUM_ACK_MILLIS, Roster, Stop, View};
+use crate::supervisor::handle::{Handle, Policy, QUORUM_ACK_MILLIS, REQUEST_TIMEOUT, Roster, Stop, View};
 use crate::{Node, OwnSnapshots, Supervisor, found, node_number, shared};
 
 shared::define_supervised_methods!(RaftTypeConfig);
@@ -28,6 +28,7 @@ shared::define_supervised_methods!(RaftTypeConfig);
 impl<C: RaftTypeConfig, V: Vfs> Log<C, V> {
     /// The supervisor of this group on node `id`. `command` must build a command that contains the given string, and changes
     /// nothing that matters: a replacement has two of them committed.
+    #[doc(hidden)]
     #[must_use]
     pub fn supervisor(&self, id: C::NodeId, command: fn(String) -> C::D) -> Supervisor<Raft<C>, V>
     where

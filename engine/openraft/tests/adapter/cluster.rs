@@ -25,6 +25,7 @@ use futures_util::future::LocalBoxFuture;
 use history::History;
 use settings::Settings;
 use world::World;
+pub(crate) use world::flush;
 
 const MAX_FAILURES: usize = 5;
 /// Real time after which a seed, which normally takes about a second, is considered to hang.

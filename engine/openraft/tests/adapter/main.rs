@@ -5,6 +5,7 @@ mod cluster;
 mod codecs;
 mod configs;
 mod contract;
+mod door;
 mod faults;
 mod peers;
 mod released;

@@ -11,10 +11,11 @@ use openraft::vote::leader_id_adv::LeaderId;
 use openraft::{EntryPayload, LogIdOptionExt, RaftLogReader};
 use openraft_0_10 as openraft;
 use seawall::backup::Purpose;
-use seawall::vfs::mem::{Image, MemVfs};
+use seawall::vfs::mem::{CallKind, Image, MemVfs};
 use seawall::{Founding, GroupId, Index, Salvage, WriteBatch};
 use seawall_openraft::v0_10::{Log, Snapshots};
 use seawall_openraft::{Codec, Intent, Node};
+use seawall_testkit::faults::{ENOSPC, Inject};
 use seawall_testkit::fixtures::{durably, written_from};
 use serde::{Deserialize, Serialize};
 
@@ -352,4 +353,23 @@ async fn the_default_codec_does_not_take_the_bytes_of_another_for_a_blank_entry(
     store.node.engine().append(GroupId(1), &[seawall::Entry::command(1, 1, *b"\0ciphertext")]).unwrap();
     let error = store.log.clone().try_get_log_entries(..).await.unwrap_err();
     assert!(error.to_string().contains("another codec"), "{error}");
+}
+
+#[tokio::test]
+async fn a_copy_that_cannot_be_stored_is_reported_unless_a_snapshot_replaces_it() {
+    for has_snapshot in [false, true] {
+        let peer = Store::filled(OURS, None, 0).await;
+        if has_snapshot {
+            let meta = SnapshotMetaOf::<Types> { last_log_id: Some(id(2)), ..Default::default() };
+            Snapshots::<Types, _>::open(&peer.node, 1).unwrap().save(&meta, b"state").unwrap();
+        }
+        let store = Store::corrupt(None, 0).await;
+        store.vfs.fail(ENOSPC, |call| call.kind == CallKind::Write && call.path.ends_with("repair.new"));
+        match store.log.repair_from(|request| peer.serve(request)).await {
+            Ok(()) => assert!(has_snapshot && store.log.lost().is_empty()),
+            Err(error) => {
+                assert!(!has_snapshot && error.to_string().contains("its copy was not stored"), "{error}")
+            }
+        }
+    }
 }

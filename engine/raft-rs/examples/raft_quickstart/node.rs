@@ -1,15 +1,18 @@
 //! One node of raft-rs with its supervisor. The guide shows this file.
 
+use std::io::{self, BufRead};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use protobuf::Message as _;
-use raft::eraftpb::{ConfChange, ConfChangeV2, ConfState, Entry, EntryType, Message, MessageType};
-use raft::{Config, RawNode, SnapshotStatus, Storage};
-use seawall::replica::Fault;
-use seawall_raft::{Action, Group, Running, Supervisor, Wait, Writer, is_recoverable};
+use raft::eraftpb::{
+    ConfChange, ConfChangeV2, ConfState, Entry, EntryType, Message, MessageType, SnapshotMetadata,
+};
+use raft::{Config, RawNode, SnapshotStatus};
+use seawall::repair::Fault;
+use seawall_raft::{Action, Group, Running, StateMachine, Supervisor, Wait, is_recoverable};
 
 const TICK: Duration = Duration::from_millis(100);
 const STEP: Duration = Duration::from_secs(1);
@@ -42,6 +45,21 @@ pub(crate) struct Machine {
     pub(crate) text: String,
     applied: u64,
     conf: ConfState,
+    saved: u64,
+}
+
+impl StateMachine for Machine {
+    fn applied(&self) -> (u64, ConfState) {
+        (self.applied, self.conf.clone())
+    }
+
+    fn load(&mut self, metadata: &SnapshotMetadata, data: &mut dyn BufRead) -> io::Result<()> {
+        self.text = io::read_to_string(data)?;
+        self.conf = metadata.get_conf_state().clone();
+        self.applied = metadata.index;
+        self.saved = metadata.index;
+        Ok(())
+    }
 }
 
 impl<N: Network> Node<N> {
@@ -102,10 +120,9 @@ impl<N: Network> Node<N> {
     fn follow(&self, action: Action, raw: &mut Option<RawNode<Group>>) -> raft::Result<()> {
         match (action, raw.as_mut()) {
             (Action::Start, _) => {
-                self.load_snapshot()?;
-                let config = Config { id: self.id, applied: self.group.applied()?, ..Config::default() };
                 let logger = slog::Logger::root(slog::Discard, slog::o!());
-                *raw = Some(RawNode::new(&config, self.group.clone(), &logger)?);
+                let machine = &mut *self.machine.lock().unwrap();
+                *raw = Some(self.group.start(&Config::new(self.id), machine, &logger)?);
             }
             (Action::Wait(reason), _) => eprintln!("node {} waits: {reason}", self.id),
             (Action::Stop, _) => *raw = None,
@@ -129,13 +146,8 @@ impl<N: Network> Node<N> {
         };
         let mut ready = raw.ready();
         send(ready.take_messages());
-        let mut writer = Writer::new(self.group.engine());
-        writer.ready(&self.group, &ready)?;
-        writer.submit()?.wait()?;
-        send(ready.take_persisted_messages()); // only after `wait`
-        if !ready.snapshot().is_empty() {
-            self.load_snapshot()?;
-        }
+        self.group.persist(&ready, &mut *self.machine.lock().unwrap())?;
+        send(ready.take_persisted_messages()); // only after `persist`
         self.apply(raw, ready.take_committed_entries())?;
         let mut light = raw.advance(ready);
         send(light.take_messages());
@@ -145,7 +157,8 @@ impl<N: Network> Node<N> {
             raw.report_snapshot(to, SnapshotStatus::Finish); // or Raft would never resend a lost one
         }
 
-        let due = self.group.snapshot_wanted().unwrap_or(self.group.applied()? + SNAPSHOT_ENTRIES);
+        let due =
+            self.group.snapshot_wanted().unwrap_or(self.machine.lock().unwrap().saved + SNAPSHOT_ENTRIES);
         if raw.raft.raft_log.applied >= due {
             drop(self.save_snapshot()); // a fatal error also fails the next write
         }
@@ -170,20 +183,9 @@ impl<N: Network> Node<N> {
     }
 
     fn save_snapshot(&self) -> raft::Result<()> {
-        let machine = self.machine.lock().unwrap();
+        let mut machine = self.machine.lock().unwrap();
         self.group.save_snapshot(machine.applied, &machine.conf, machine.text.as_bytes())?;
+        machine.saved = machine.applied;
         self.group.compact(self.supervisor.compaction_limit(machine.applied))
-    }
-
-    /// A node that has just joined has no snapshot, and starts empty.
-    fn load_snapshot(&self) -> raft::Result<()> {
-        let mut loaded = Machine::default();
-        if let Some(metadata) = self.group.snapshot_metadata()? {
-            loaded.text = String::from_utf8_lossy(&self.group.snapshot(0, self.id)?.data).into();
-            loaded.applied = metadata.index;
-            loaded.conf = metadata.get_conf_state().clone();
-        }
-        *self.machine.lock().unwrap() = loaded;
-        Ok(())
     }
 }

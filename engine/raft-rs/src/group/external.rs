@@ -52,19 +52,32 @@ pub trait ExternalSnapshots: Send + Sync {
     fn install(&self, snapshot: &Snapshot) -> Result<()>;
 
     /// The index of the last snapshot that [`install`](Self::install) made durable, or any later index that was applied
-    /// durably, or 0. This is called only after a crash, a restore, a founding or an interrupted install, or if entries are corrupt.
+    /// durably, or 0.
     ///
     /// # Errors
-    /// The error is returned by [`Group::with_external_snapshots`] or [`Group::resume_at`].
+    /// The error is returned by [`Group::with_external_snapshots`] or [`Group::start`], or makes the supervisor wait.
     fn installed_index(&self) -> Result<u64>;
+
+    /// The index that the state machine will report to [`Group::start`], or `None`, the default, if it is unknown. It is
+    /// never below the last install.
+    ///
+    /// With it, the supervisor refuses a lost state machine before [`Action::Start`](crate::Action::Start), and fetches the
+    /// entries that the log lacks if the state machine is ahead of it.
+    ///
+    /// # Errors
+    /// The error makes the supervisor wait.
+    fn state_machine_index(&self) -> Result<Option<u64>> {
+        Ok(None)
+    }
 }
 
+/// # Optional: snapshots that the application keeps
 impl<V: Vfs> Group<V> {
     /// Leaves the data of snapshots to the application. Call this after every [`Group::open`], before cloning the handle.
     ///
     /// - Raft gets its snapshots from [`ExternalSnapshots::snapshot`]. [`Group::snapshot_wanted`] is not used.
     /// - An incoming snapshot goes to [`ExternalSnapshots::install`], and then the log is switched to it. The exception
-    ///   is a snapshot that a peer sent [in chunks](Group::in_chunks), which is already in the store: load it as usual.
+    ///   is a snapshot that a peer sent [in chunks](Group::in_chunks), which is already in the store, and is loaded as usual.
     /// - [`Group::compact`] accepts any index up to the one stored with [`Writer::applied`](crate::Writer::applied). The
     ///   first compaction deletes a snapshot that the store still holds, if the applied index has reached it.
     ///
@@ -160,30 +173,6 @@ impl<V: Vfs> Group<V> {
         let snapshot = self.external_snapshot(&**application, index, raft::INVALID_ID)?;
         let metadata = snapshot.as_ref().map(Snapshot::get_metadata).filter(|it| it.index <= durable);
         metadata.map_or(Ok(()), |metadata| self.switch_log(&Install::of(metadata)))
-    }
-
-    /// Before a start, checks that the log continues the application's state. After a crash, the log may have lost its end. A
-    /// founder may come from a backup, which does not include that state.
-    pub(crate) fn check_external_state(&self, may_have_lost_end: bool) -> Result<()> {
-        let Some(application) = &self.external else { return Ok(()) };
-        let stored = self.applied()?;
-        let is_new_founder = stored < self.founded_at;
-        if !(is_new_founder || may_have_lost_end) || self.must_load_snapshot()? {
-            return Ok(());
-        }
-        let status = self.status()?;
-        let applied = application.installed_index()?;
-        if applied > status.last.index.0 {
-            return Err(self.ahead_of_log(applied, &status));
-        }
-        // That index may count only the installs.
-        if is_new_founder
-            && applied < stored
-            && self.external_snapshot(&**application, stored, raft::INVALID_ID)?.is_none()
-        {
-            return Err(misused(UsageError::StateMachineBehind { group: self.id.0, applied, stored }));
-        }
-        Ok(())
     }
 
     /// Refuses a group whose log may not match its state machine.

@@ -104,6 +104,7 @@ impl<V: Vfs> Fetched<V> {
     }
 }
 
+/// # Optional: reading old entries on another thread
 impl<V: Vfs> Group<V> {
     /// Moves the reads for a follower that is far behind out of raft's loop.
     ///

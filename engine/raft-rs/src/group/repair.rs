@@ -9,6 +9,28 @@ use super::Group;
 use crate::convert::stored;
 use crate::error::{UsageError, failed, misused};
 
+/// # Everyday calls: failed reads
+impl<V: Vfs> Group<V> {
+    /// The entries and the snapshot that are known to be corrupt. Until this is empty, the group stores no vote and no
+    /// entry, and [`Group::start`] fails.
+    #[must_use]
+    pub fn lost(&self) -> Vec<Lost> {
+        self.status().map(|status| status.lost).unwrap_or_default()
+    }
+
+    /// Takes the first read error since the last call that was hidden from raft, because raft would have panicked.
+    ///
+    /// Corruption also appears in [`Group::lost`]. Other causes, such as a lack of file descriptors, appear only here and
+    /// in the log. Raft repeats the read by itself, and `has_ready` stays true until the committed entries can be read.
+    #[must_use]
+    pub fn take_read_error(&self) -> Option<raft::Error> {
+        self.held().read_error.take()
+    }
+}
+
+/// # Manual recovery
+///
+/// A [`Supervisor`](crate::Supervisor) does all of this. These calls are for an application that runs without one.
 impl<V: Vfs> Group<V> {
     /// The cluster id and the group id. Send them with each request and reply, for the receiver's [`Group::check_peer`].
     #[must_use]
@@ -27,7 +49,7 @@ impl<V: Vfs> Group<V> {
     }
 
     /// The token that the other nodes must commit next, in the data or context of any entry, if this store replaces a
-    /// lost one and the group has not caught up. `RawNode::new` fails until this returns `None`.
+    /// lost one and the group has not caught up. [`Group::start`] fails until this returns `None`.
     ///
     /// # Errors
     /// As [`seawall::Engine::rejoin_token`].
@@ -55,35 +77,20 @@ impl<V: Vfs> Group<V> {
         self.engine.catch_up(self.id, &entries, |entry| Vote::new(entry.id.term.0, 0, [])).map_err(failed)
     }
 
-    /// The entries and the snapshot that are known to be corrupt. Until this is empty, the group stores no vote and no
-    /// entry, and `RawNode::new` fails.
-    #[must_use]
-    pub fn lost(&self) -> Vec<Lost> {
-        self.status().map(|status| status.lost).unwrap_or_default()
-    }
-
-    /// Takes the first read error since the last call that was hidden from raft, because raft would have panicked.
-    ///
-    /// Corruption also appears in [`Group::lost`]. Other causes, such as a lack of file descriptors, appear only here and
-    /// in the log. Raft repeats the read by itself, and `has_ready` stays true until the committed entries can be read.
-    #[must_use]
-    pub fn take_read_error(&self) -> Option<raft::Error> {
-        self.held().read_error.take()
-    }
-
     /// Replaces a corrupt entry with a peer's copy. Returns `false` if the stored entry is intact.
     ///
     /// # Errors
     /// If it is not the entry that was stored at this index, or a write error.
+    #[doc(hidden)]
     pub fn repair(&self, entry: &Entry) -> Result<bool> {
         self.status()?;
         self.engine.repair(self.id, &stored(entry)).map_err(failed)
     }
 
-    /// Like [`Group::repair`] for each entry, but rewrites each affected segment only once. Returns how many were corrupt.
+    /// Replaces the corrupt ones among these entries with a peer's copies. Returns how many were corrupt.
     ///
     /// # Errors
-    /// As [`Group::repair`]. The entries before the one that was refused are still repaired.
+    /// If a copy is not the entry that was stored at its index, or a write error. The entries before it are still repaired.
     pub fn repair_range(&self, entries: &[Entry]) -> Result<u64> {
         self.status()?;
         self.engine.repair_range(self.id, &entries.iter().map(stored).collect::<Vec<_>>()).map_err(failed)
@@ -93,7 +100,6 @@ impl<V: Vfs> Group<V> {
     /// peer's snapshot covers. Returns `false`, and does nothing, if the group is not blocked.
     ///
     /// Call [`Group::check_peer`] and drop the group's `RawNode` first.
-    /// Before creating a new one, check [`Group::must_load_snapshot`].
     ///
     /// # Errors
     /// [`raft::StorageError::SnapshotOutOfDate`] if the snapshot is older than the stored one, or a write error.

@@ -16,13 +16,12 @@ use std::ops::{ControlFlow, Range, RangeInclusive};
 
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
-use seawall::replica::supervised::{is_replacement, raw};
 use seawall::vfs::Vfs;
 use seawall::{Engine, EntryKind, EntryView, GroupId, GroupStatus, Index, Lost, SnapshotSpec};
 
 use super::{Group, owned_snapshot_index, snapshot_index};
 use crate::convert::{found, found_configuration, from_vec};
-use crate::error::{UsageError, failed, malformed, misused};
+use crate::error::{failed, malformed};
 use crate::records::FOUNDED;
 
 /// Why `Storage::entries` was called.
@@ -70,7 +69,7 @@ impl<V: Vfs> Storage for Group<V> {
             hard.vote = u64::try_from(vote.key.rank).map_err(|_| malformed("a vote"))?;
         }
         hard.commit = self.known_commit(&status)?;
-        self.check_state_is_known(&status)?;
+        self.check_initial_state(&status)?;
         Ok(RaftState::new(hard, self.initial_configuration(&status)?))
     }
 
@@ -140,25 +139,6 @@ impl<V: Vfs> Storage for Group<V> {
 }
 
 impl<V: Vfs> Group<V> {
-    /// A restore keeps the pointer to the application's state, but not the records that vouch for that state. Neither does a
-    /// founding from a restored store.
-    fn check_state_is_known(&self, status: &GroupStatus) -> Result<()> {
-        let stored = snapshot_index(status);
-        let is_known = stored == owned_snapshot_index(status)
-            || self.resumed.is_some()
-            || self.declared(status)?.is_some();
-        let applied = match &self.external {
-            _ if is_known => stored,
-            Some(application) if self.founded_at > 0 => application.installed_index()?,
-            _ if self.founded_at > 0 || is_replacement(raw(&self.engine)) => 0,
-            _ => stored,
-        };
-        if applied < stored {
-            return Err(misused(UsageError::StateMachineBehind { group: self.id.0, applied, stored }));
-        }
-        Ok(())
-    }
-
     /// The highest index that is known to be committed. Saving the commit index is optional, so the stored one may lag.
     fn known_commit(&self, status: &GroupStatus) -> Result<u64> {
         // Only committed entries are applied. Raft panics if the commit index is below `Config::applied`.

@@ -12,11 +12,12 @@ use super::Group;
 use crate::convert::stored_configuration;
 use crate::error::failed;
 
+/// # Optional: sending large snapshots in chunks
 impl<V: Vfs> Group<V> {
     /// Makes each `MsgSnapshot` of this node carry a manifest instead of the snapshot's bytes.
     ///
     /// The application holds the message back and takes the [`sender`](Self::sender). On the follower it calls
-    /// [`offer`](Self::offer), [`put`](Self::put) for each missing chunk and [`finish`](Self::finish), and only then `step`.
+    /// [`offer`](Self::offer), [`put_all`](Self::put_all) with the missing chunks and [`finish`](Self::finish), and only then `step`.
     /// After an error it reports `SnapshotStatus::Failure`. Raft then tries again, and the transfer resumes where it stopped.
     #[must_use]
     pub fn in_chunks(mut self) -> Self {
@@ -32,7 +33,7 @@ impl<V: Vfs> Group<V> {
 
     /// Returns the chunks of a message's snapshot that this node lacks, or none if it has a newer snapshot.
     ///
-    /// This call, `put` and `finish` block on the disk. Call them on a clone of the group, outside raft's loop.
+    /// This call, `put_all` and `finish` block on the disk. Call them on a clone of the group, outside raft's loop.
     ///
     /// # Errors
     /// As [`seawall::SnapshotReceiver::offer`].
@@ -52,11 +53,12 @@ impl<V: Vfs> Group<V> {
     ///
     /// # Errors
     /// As [`seawall::SnapshotReceiver::put`].
+    #[doc(hidden)]
     pub fn put(&self, chunk: &[u8]) -> Result<()> {
         self.engine.snapshot_receiver(self.id).put(chunk).map(drop).map_err(failed)
     }
 
-    /// Stores several chunks, with fewer syncs than one by one. Durable on return.
+    /// Stores chunks, with fewer syncs than one call for each. Durable on return.
     ///
     /// # Errors
     /// As [`seawall::SnapshotReceiver::put_all`].

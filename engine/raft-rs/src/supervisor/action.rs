@@ -40,8 +40,7 @@ impl Running {
 #[derive(Debug)]
 #[must_use]
 pub enum Action {
-    /// Create the `RawNode`. A repair may have installed a snapshot, so check
-    /// [`must_load_snapshot`](crate::Group::must_load_snapshot) first.
+    /// Create the `RawNode` with [`Group::start`](crate::Group::start).
     Start,
     /// Keep the group stopped, and keep answering peers.
     Wait(Wait),

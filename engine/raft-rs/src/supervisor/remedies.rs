@@ -1,14 +1,17 @@
 //! Carries out the remedies that the core chooses, with raft-rs's entries and this adapter's requests.
 
 use std::ops::{ControlFlow, RangeInclusive};
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
 
 use raft::Result;
 use raft::eraftpb::Entry;
 use seawall::replica::Role;
-use seawall::replica::supervised::{Continuation, Outcome, Remedy, deferred, raw};
+use seawall::replica::supervised::{Outcome, Remedy, Task, deferred, raw};
 use seawall::vfs::Vfs;
 use seawall::{Error, Index, LogId, Lost, Vote, WriteBatch};
 
+use super::remote::{Remote, Stopped};
 use super::session::Session;
 use super::wire::{Fields, Request, number};
 use super::{Progress, Supervisor, members};
@@ -17,7 +20,7 @@ use crate::error::failed;
 use crate::records::APPLIED;
 use crate::writer::check_durable;
 
-fn decode_entries(answer: &Fields) -> impl Iterator<Item = Entry> {
+pub(super) fn decode_entries(answer: &Fields) -> impl Iterator<Item = Entry> {
     let (entries, _) = answer.as_chunks();
     entries
         .iter()
@@ -65,7 +68,7 @@ impl<V: Vfs> Supervisor<V> {
         };
         let Some(upto) = self.group.lost().into_iter().filter_map(needed).max() else { return Ok(()) };
         if self.group.external.is_none() {
-            if self.group.must_load_snapshot()? {
+            if self.group.has_newer_snapshot()? {
                 return self.group.rewind_to(&applied);
             }
             self.group.point_to_applied(&self.group.status()?)?;
@@ -75,7 +78,7 @@ impl<V: Vfs> Supervisor<V> {
     }
 
     /// Durable on return.
-    pub(super) fn raise_term(&self, term: u64) -> Result<()> {
+    pub(super) fn store_term(&self, term: u64) -> Result<()> {
         if term <= self.group.status()?.vote.map_or(0, |vote| vote.key.term.0) {
             return Ok(());
         }
@@ -85,7 +88,7 @@ impl<V: Vfs> Supervisor<V> {
         written
     }
 
-    fn truncate(&self, from: Index) -> Result<()> {
+    pub(super) fn truncate(&self, from: Index) -> Result<()> {
         self.write(|batch| batch.truncate_suffix(self.group.id, from))
     }
 
@@ -94,18 +97,6 @@ impl<V: Vfs> Supervisor<V> {
         let mut batch = self.group.batch();
         fill(&mut batch);
         check_durable(self.group.submit(batch)?.wait())
-    }
-
-    /// Raft assumes that the log it starts with is durable, so whatever this has submitted is, even after an error.
-    fn append(&self, entries: &[seawall::Entry]) -> Result<()> {
-        let Some(last) = entries.last() else { return Ok(()) };
-        self.raise_term(last.id.term.0)?;
-        let submitted = entries.iter().try_for_each(|entry| {
-            let mut batch = self.group.batch();
-            batch.append(self.group.id, entry.clone());
-            self.group.submit(batch).map(drop)
-        });
-        self.group.sync().and(submitted)
     }
 
     /// Appends a peer's committed entries to a recovering group. Returns the log's next index.
@@ -140,42 +131,28 @@ impl<V: Vfs> Session<'_, V> {
         match remedy {
             Remedy::ReadLog => supervisor.read_log(progress).map(finished),
             Remedy::RepairLocally => supervisor.repair_locally(progress).map(finished),
-            Remedy::CopyEntries { peer, is_shared } => self.copy_entries(peer, is_shared),
-            Remedy::StoreCopies => supervisor.core.store_copies().map(finished).map_err(failed),
-            Remedy::CopyChunks { peer } => self.copy_chunks(peer),
-            Remedy::RaiseTerm(term) => supervisor.raise_term(term).map(finished),
+            Remedy::RaiseTerm(term) => supervisor.store_term(term).map(finished),
             Remedy::Discard { from, term } => {
-                supervisor.raise_term(term)?;
+                supervisor.store_term(term)?;
                 supervisor.truncate(Index(from)).map(finished)
             }
             Remedy::FetchSnapshot { peer, min_index } => self.fetch_snapshot(peer, min_index, progress),
-            // An entry has only one encoding.
-            Remedy::ReplaceEntries { .. } => Ok(Outcome::Finished),
             Remedy::DropSnapshot => supervisor.compact_applied().map(finished),
             Remedy::CatchUp { peer } => self.catch_up(peer, progress),
-            Remedy::AdoptLog { peer, last, is_newer } => self.adopt_log(peer, last, is_newer),
-            Remedy::CompareEntries { peer, first, last } => {
-                self.compare_entries(peer, first..=last).map(finished)
-            }
             Remedy::CommitToken { peer } => self.commit_token(peer).map(finished),
-            Remedy::MakeStale => supervisor.core.make_stale().map(finished).map_err(failed),
-            Remedy::MakeCurrent { generation } => {
-                supervisor.core.make_current(generation).map(finished).map_err(failed)
+            // An entry has only one encoding.
+            Remedy::Ask(_, Task::ReplaceEntries) => Ok(Outcome::Finished),
+            Remedy::Ask(node, task) => {
+                let mut remote = Remote { session: self, node };
+                let log = Stopped(supervisor);
+                let performed = pin!(supervisor.core.perform(task, node, &mut remote, &log));
+                match performed.poll(&mut Context::from_waker(Waker::noop())) {
+                    Poll::Ready(outcome) => outcome,
+                    Poll::Pending => unreachable!("each call blocks until it is done"),
+                }
             }
+            Remedy::Record(change) => supervisor.core.record(change).map(finished).map_err(failed),
         }
-    }
-
-    fn compare_entries(&mut self, peer: u64, range: RangeInclusive<u64>) -> Result<()> {
-        let Supervisor { core, group, .. } = self.supervisor;
-        let theirs = self.entries(peer, range.clone());
-        let mut differing = None;
-        group.scan_intact(range, |own| {
-            let copy = theirs.iter().find(|copy| copy.id == own.id);
-            differing = copy.filter(|copy| copy.data[..] != *own.data).map(|_| own.id.index.0);
-            if differing.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-        })?;
-        differing.inspect(|index| core.on_other_entry(peer, *index));
-        Ok(())
     }
 
     /// The leader proposes the token in its next step, so a later step of this node finds it in the log.
@@ -194,81 +171,6 @@ impl<V: Vfs> Session<'_, V> {
             self.ask(peer, &Request::Propose { token: token.into_bytes() });
         }
         Ok(())
-    }
-
-    /// The first of the peer's intact entries in a range, as they are stored.
-    fn entries(&mut self, peer: u64, range: RangeInclusive<u64>) -> Vec<seawall::Entry> {
-        let answer = self.ask(peer, &Request::Entries { from: *range.start(), to: *range.end() });
-        let entries = answer.iter().flat_map(|(_, answer)| decode_entries(answer));
-        entries.filter(|entry| range.contains(&entry.index)).map(|entry| stored(&entry)).collect()
-    }
-
-    /// Each repair rewrites a segment, so a peer's copies are stored together.
-    fn copy_entries(&mut self, peer: u64, is_shared: bool) -> Result<Outcome> {
-        let Supervisor { core, group, .. } = self.supervisor;
-        let mut copies = Vec::new();
-        for mut range in core.wanted_copies() {
-            while !range.is_empty() && (copies.is_empty() || self.may_fetch_more()) {
-                let entries = self.entries(peer, range.clone());
-                let Some(last) = entries.last() else { break };
-                range = last.id.index.0 + 1..=*range.end();
-                copies.extend(entries.into_iter().filter(|entry| core.is_copy(entry)));
-            }
-        }
-        if copies.is_empty() {
-            return Ok(Outcome::Finished);
-        }
-        let stored = if is_shared {
-            core.keep_copies(copies)
-        } else {
-            group.engine.repair_range(group.id, &copies).map(drop)
-        };
-        match stored {
-            Ok(()) if self.may_fetch_more() || is_shared => Ok(Outcome::Finished),
-            Ok(()) => Ok(Outcome::Unfinished),
-            Err(error @ Error::RepairMismatch { .. }) => {
-                core.log_failure(peer, &peer, &error);
-                Ok(Outcome::Failed)
-            }
-            Err(error) => Err(failed(error)),
-        }
-    }
-
-    fn copy_chunks(&mut self, peer: u64) -> Result<Outcome> {
-        let replica = self.supervisor.core.replica();
-        for hash in replica.damaged_chunks().map_err(failed)? {
-            let Some(chunk) = self.fetch(peer, &Request::Chunk { hash }) else { continue };
-            replica.repair_chunk(&chunk).map_err(failed)?;
-            if !self.may_fetch_more() {
-                return Ok(Outcome::Unfinished);
-            }
-        }
-        Ok(Outcome::Finished)
-    }
-
-    fn adopt_log(&mut self, peer: u64, last: u64, is_newer: bool) -> Result<Outcome> {
-        let supervisor = self.supervisor;
-        let last_term = supervisor.group.status()?.last.term;
-        let mut adoption = supervisor.core.adoption(peer, last);
-        loop {
-            let entries = match adoption.wanted() {
-                Ok(range) => self.entries(peer, range),
-                Err(outcome) => return Ok(outcome),
-            };
-            match adoption.compare(&entries) {
-                Continuation::Append(new) => supervisor.append(new)?,
-                Continuation::Conflict(new)
-                    if is_newer || new.iter().any(|entry| entry.id.term > last_term) =>
-                {
-                    // The deposed leader must not go on from entries that this log no longer has.
-                    supervisor.raise_term(last_term.0 + 1)?;
-                    supervisor.truncate(new[0].id.index)?;
-                    supervisor.append(new)?;
-                }
-                Continuation::Conflict(_) => return Ok(Outcome::Finished),
-                Continuation::End(outcome) => return Ok(outcome),
-            }
-        }
     }
 
     /// Appends what the peer has committed and, if it leads, asks it to commit the next token.

@@ -23,6 +23,7 @@ mod faults;
 mod fetch;
 mod records;
 mod start;
+mod state_machine;
 
 const PATIENCE: Duration = Duration::from_secs(10);
 

@@ -1,21 +1,23 @@
 //! A small key-value cluster that uses the supervisor as the guide describes, for tests that script their faults.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read;
+use std::io::{self, BufRead};
 use std::sync::{Arc, Mutex};
 
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, Entry, EntryType};
-use raft::eraftpb::{Message, MessageType, Snapshot};
+use raft::eraftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
 use raft::{Config, RawNode, SnapshotStatus, StateRole, StorageError};
 use seawall::replica::Fault;
 use seawall::vfs::mem::MemVfs;
 use seawall::{CreateOptions, Driver, Engine, GroupId, GroupStatus, Options, WriteBatch};
-use seawall_raft::{Action, ExternalSnapshots, Group, Running, Supervisor, Wait, Writer};
+use seawall_raft::engine_error;
+use seawall_raft::{Action, ExternalSnapshots, Group, Running, StateMachine, Supervisor, Wait, Writer};
 use seawall_testkit::fixtures::{durably, new_store};
 
 mod copies;
 mod ctrl;
+mod forks;
 mod founding;
 mod many_groups;
 mod peers;
@@ -55,6 +57,19 @@ impl State {
             conf: metadata.get_conf_state().clone(),
             data: snapshot.data.to_vec(),
         }
+    }
+}
+
+impl StateMachine for State {
+    fn applied(&self) -> (u64, ConfState) {
+        (self.applied, self.conf.clone())
+    }
+
+    fn load(&mut self, metadata: &SnapshotMetadata, reader: &mut dyn BufRead) -> io::Result<()> {
+        let mut data = Vec::new();
+        reader.read_to_end(&mut data)?;
+        *self = Self { applied: metadata.index, conf: metadata.get_conf_state().clone(), data };
+        Ok(())
     }
 }
 
@@ -187,23 +202,15 @@ impl Member {
         if self.durable.get().applied > self.state.applied {
             self.state = self.durable.get();
         }
-        let group = self.group.clone().resume_at(self.state.applied, &self.state.conf)?;
-        if group.must_load_snapshot()? {
-            let (metadata, mut data) = (group.snapshot_metadata()?.unwrap(), Vec::new());
-            group.snapshot_reader()?.read_to_end(&mut data)?;
-            self.state = State { applied: metadata.index, conf: metadata.get_conf_state().clone(), data };
-        }
-        let (applied, usual) = (group.applied()?, Config::default());
         let config = Config {
-            id,
-            applied,
             election_tick: 4,
             heartbeat_tick: 1,
             max_election_tick: 99,
             pre_vote: true,
-            ..usual
+            ..Config::new(id)
         };
-        self.raw = Some(RawNode::new(&config, group, &slog::Logger::root(slog::Discard, slog::o!()))?);
+        let logger = slog::Logger::root(slog::Discard, slog::o!());
+        self.raw = Some(self.group.start(&config, &mut self.state, &logger)?);
         self.has_started = true;
         Ok(())
     }
@@ -251,7 +258,8 @@ impl Member {
         let mut ready = self.raw.as_mut().filter(|raw| raw.has_ready())?.ready();
         let mut writer = Writer::new(self.group.engine());
         if let Err(error) = writer.ready(&self.group, &ready).and_then(|()| writer.submit()?.wait()) {
-            assert!(!self.group.lost().is_empty(), "{error}");
+            let is_held = matches!(engine_error(&error), Some(seawall::Error::Recovering { .. }));
+            assert!(is_held || !self.group.lost().is_empty(), "{error}");
             self.raw = None;
             return None;
         }

@@ -12,6 +12,7 @@ use crate::types::error::Result;
 use crate::vfs::Vfs;
 use crate::vfs::os::OsVfs;
 
+/// # Backups
 impl Engine<OsVfs> {
     /// Copies the store into a missing or empty directory while writes continue, and returns the last position in the copy.
     /// The copy includes everything submitted before the call. It is verified, and durable on return.
@@ -39,6 +40,7 @@ impl<V: Vfs> Engine<V> {
 
     /// Reports that a backup is durable in an archive. This [unpins](crate::Options::unarchived_segments) all of its
     /// segments except the last.
+    #[doc(hidden)]
     pub fn mark_archived(&self, backup: &Bookmark) {
         self.raw.mark_archived(backup);
     }

@@ -12,6 +12,7 @@ use crate::vfs::Vfs;
 #[cfg(doc)]
 use crate::{Driver, Error};
 
+/// # Maintenance, disk space and stalls
 impl<V: Vfs> Engine<V> {
     /// Runs maintenance: recycles unused segments, refills the reserve, deletes unreferenced snapshots and
     /// persists the durable watermark. With [`Driver::Caller`], it also does one segment rewrite if one is due,
@@ -26,7 +27,7 @@ impl<V: Vfs> Engine<V> {
     ///
     /// # Errors
     /// [`Error::NoSpace`] changes nothing. A failed write or fsync poisons the handle. An unreadable segment, or a disk
-    /// that is known to be too full, is reported in [`MergeStatus::held`] instead.
+    /// that is known to be too full, is reported in the result's field `held` instead.
     pub fn merge(&self, policy: &MergePolicy) -> Result<MergeStatus> {
         self.raw.merge(policy)
     }
@@ -80,16 +81,14 @@ impl<V: Vfs> Engine<V> {
         self.raw.max_entry_bytes()
     }
 
-    /// Keeps at least this many bytes free for the next snapshot, until the store is closed.
-    ///
-    /// The store estimates the next snapshot from those that it holds. Call this if your snapshots are stored elsewhere
-    /// on the same disk, or if the first one will be large.
+    /// Sets [`Builder::snapshot_headroom`](crate::Builder::snapshot_headroom), until the store is closed.
+    #[doc(hidden)]
     pub fn set_snapshot_headroom(&self, bytes: u64) {
         self.raw.set_snapshot_headroom(bytes);
     }
 
-    /// Caps the store's estimate of the next snapshot, until the store is closed. Call this if each snapshot shares most of
-    /// its chunks with the last. The minimum of [`Engine::set_snapshot_headroom`] takes precedence.
+    /// Sets [`Builder::max_snapshot_headroom`](crate::Builder::max_snapshot_headroom), until the store is closed.
+    #[doc(hidden)]
     pub fn set_max_snapshot_headroom(&self, bytes: u64) {
         self.raw.set_max_snapshot_headroom(bytes);
     }

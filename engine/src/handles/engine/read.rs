@@ -11,6 +11,7 @@ use crate::vfs::Vfs;
 #[cfg(doc)]
 use crate::{Error, WriteBatch};
 
+/// # Reading
 impl<V: Vfs> Engine<V> {
     /// Reads a range of entries, or the longest prefix of it that fits in `max_bytes`, but at least one entry. Each entry
     /// counts as its payload plus [`Entry::OVERHEAD`], so the limit also bounds the number of empty entries.
@@ -26,6 +27,7 @@ impl<V: Vfs> Engine<V> {
     }
 
     /// Like [`Engine::read`], but clamps the range to the entries that the log has. The result may be empty.
+    #[doc(hidden)]
     pub fn read_present(&self, group: GroupId, range: Range<Index>, max_bytes: u64) -> Result<Vec<Entry>> {
         self.raw.read_present(group, range, max_bytes)
     }
@@ -54,16 +56,13 @@ impl<V: Vfs> Engine<V> {
     }
 
     /// The log id and leader tag of an entry. The payload is not read, so this also works if the payload is corrupt.
+    #[doc(hidden)]
     pub fn entry_id(&self, group: GroupId, index: Index) -> Result<(LogId, LeaderTag)> {
         self.raw.entry_id(group, index)
     }
 
-    /// Makes [`Engine::read`] and [`Engine::scan`] copy from memory mappings of sealed segments, until this handle is closed.
-    /// That saves two system calls for each random read. Checksums are verified as before.
-    ///
-    /// **If the disk fails a read, or another process truncates a segment, the process is killed by `SIGBUS`**, where it
-    /// would otherwise get an error. Deleted segments are also freed in one step instead of gradually, which can delay an
-    /// fsync on a disk that discards blocks. This has no effect on a mirrored store, or on systems other than Linux.
+    /// Turns [`Builder::mapped_reads`](crate::Builder::mapped_reads) on, until this handle is closed.
+    #[doc(hidden)]
     pub fn enable_mapped_reads(&self) {
         self.raw.enable_mapped_reads();
     }

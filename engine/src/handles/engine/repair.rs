@@ -10,6 +10,9 @@ use crate::vfs::Vfs;
 #[cfg(doc)]
 use crate::{Error, backup::Purpose};
 
+/// # Manual recovery: corruption
+///
+/// An adapter's supervisor repairs from peers by itself. Without one, see the module [`repair`](crate::repair).
 impl<V: Vfs> Engine<V> {
     /// The acknowledged data that is corrupt or missing, as found by recovery, a scrub or a read. Empty for a healthy
     /// store.
@@ -38,19 +41,20 @@ impl<V: Vfs> Engine<V> {
     /// lie, verify the entry yourself or install a snapshot.
     ///
     /// The corrupt bytes are kept in `quarantine/`. The entry's whole segment is copied, so repair several entries in one
-    /// call of [`Engine::repair_range`] or [`Engine::repair_all`]. Other groups keep writing meanwhile. With its last corrupt
+    /// call of [`Engine::repair_range`]. Other groups keep writing meanwhile. With its last corrupt
     /// entry, the segment loses all its other damage.
     pub fn repair(&self, group: GroupId, entry: &Entry) -> Result<bool> {
         self.raw.repair(group, entry)
     }
 
-    /// As [`Engine::repair_all`], for entries of one group.
+    /// As [`Engine::repair`] for each entry, but copies each affected segment only once. Returns how many entries were
+    /// corrupt. If an entry is refused, those before it are still repaired.
     pub fn repair_range(&self, group: GroupId, entries: &[Entry]) -> Result<u64> {
         self.raw.repair_range(group, entries)
     }
 
-    /// As [`Engine::repair`] for each entry, but copies each affected segment only once. Returns how many entries were
-    /// corrupt. If an entry is refused, those before it are still repaired.
+    /// As [`Engine::repair_range`], for entries of several groups.
+    #[doc(hidden)]
     pub fn repair_all<'a>(&self, entries: impl IntoIterator<Item = (GroupId, &'a Entry)>) -> Result<u64> {
         self.raw.repair_all(&Vec::from_iter(entries))
     }
@@ -75,7 +79,10 @@ impl<V: Vfs> Engine<V> {
     pub fn repair_chunk(&self, group: GroupId, raw: &[u8]) -> Result<bool> {
         self.raw.repair_chunk(group, raw)
     }
+}
 
+/// # Manual recovery: mirrors
+impl<V: Vfs> Engine<V> {
     /// Synchronizes the two members of a mirror while writes continue, and returns when both are healthy.
     ///
     /// Reads every segment and snapshot and the identity on both members, repairs each from the other, and resyncs a degraded member
@@ -92,7 +99,10 @@ impl<V: Vfs> Engine<V> {
     pub fn resync_new_disk(&self) -> Result<()> {
         self.raw.resync_new_disk()
     }
+}
 
+/// # Manual recovery: replacing a lost store
+impl<V: Vfs> Engine<V> {
     /// The token that the cluster must commit next before a group of a [replacement](crate::CreateOptions::replacement) can
     /// rejoin. Returns `None` once the group has rejoined. Do not start its Raft instance before that. A token is valid
     /// only for this handle.
@@ -174,6 +184,7 @@ impl<V: Vfs> Engine<V> {
     ///
     /// # Errors
     /// [`Error::UnknownGroup`], or any error of a write.
+    #[doc(hidden)]
     pub fn skip_catch_up(&self, group: GroupId) -> Result<()> {
         self.raw.skip_catch_up(group)
     }
@@ -182,6 +193,7 @@ impl<V: Vfs> Engine<V> {
     /// supervisors do not run Raft until they have caught up, and the next open refuses any other vote or entry for them.
     /// [Recovering](crate::GroupStatus::recovering) groups are not included.
     #[must_use]
+    #[doc(hidden)]
     pub fn stale_groups(&self) -> Vec<GroupId> {
         self.raw.stale_groups()
     }

@@ -10,6 +10,7 @@ use crate::snapshot::SnapshotSpec;
 use crate::types::error::Result;
 use crate::vfs::Vfs;
 
+/// # Snapshots
 impl<V: Vfs> Engine<V> {
     /// Starts a snapshot of a group whose last included entry is `id`. It has no effect until it is published or installed,
     /// which fails with [`Error::StaleHandle`] if the group was removed and created again meanwhile.
@@ -31,6 +32,7 @@ impl<V: Vfs> Engine<V> {
     }
 
     /// The pointer to a group's snapshot.
+    #[doc(hidden)]
     pub fn snapshot(&self, group: GroupId) -> Result<Option<SnapshotPointer>> {
         self.raw.snapshot(group)
     }
@@ -55,6 +57,7 @@ impl<V: Vfs> Engine<V> {
 
     /// The snapshots that have been offered but neither installed nor cancelled, ordered by group.
     #[must_use]
+    #[doc(hidden)]
     pub fn incoming_snapshots(&self) -> Vec<SnapshotSpec> {
         self.raw.incoming_snapshots()
     }

@@ -13,6 +13,7 @@ use crate::state::submit::WriteBatch;
 use crate::types::error::Result;
 use crate::vfs::Vfs;
 
+/// # Writing
 impl<V: Vfs> Engine<V> {
     /// Submits a batch without waiting for an fsync. It is readable on return, and durable when the ticket reports it.
     ///
@@ -25,12 +26,14 @@ impl<V: Vfs> Engine<V> {
 
     /// Whether a batch is within the size limits. If not, writing it always fails with [`Error::TooLarge`].
     #[must_use]
+    #[doc(hidden)]
     pub fn fits(&self, batch: &WriteBatch) -> bool {
         self.raw.fits(batch)
     }
 
     /// Combines [`Engine::write`] and [`Ticket::on_durable`], which is cheaper when many small batches are in flight.
     /// Returns the position of the batch's last record. The callback is not called if the batch is rejected.
+    #[doc(hidden)]
     pub fn write_then(
         &self,
         batch: WriteBatch,
@@ -46,6 +49,7 @@ impl<V: Vfs> Engine<V> {
 
     /// Writes all queued batches as one frame, which the caller must then sync. Returns `None` if nothing is queued or
     /// [`Options::max_syncs_in_flight`](crate::Options::max_syncs_in_flight) flushes are already in progress.
+    #[doc(hidden)]
     pub fn begin_flush(&self) -> Result<Option<Flush<V>>> {
         Ok(self.raw.begin_flush()?.map(Flush::new))
     }

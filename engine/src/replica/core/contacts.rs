@@ -6,6 +6,7 @@
 use super::link::Link;
 use super::review::Answer;
 use super::{Admission, Facts, GroupCore, StoreCore};
+use crate::failpoints::capacity;
 use crate::replica::history::FIRST_ENTRY;
 use crate::replica::summary::{Role, Summary};
 
@@ -20,7 +21,7 @@ const RUNNING_SECONDS: u32 = 3;
 /// A node that is not a member is forgotten after this many seconds without a sign of it.
 const STRANGER_SECONDS: u32 = 30;
 /// While a group commits, it compares its history with each peer's at this interval.
-const RECHECK_SECONDS: u32 = 60;
+const RECHECK_SECONDS: usize = 60;
 /// A group in trouble calls a node that does not seem to have it at this interval.
 const RETRY_SECONDS: u32 = 5;
 const MAX_CONTACTS: usize = 1024;
@@ -56,6 +57,10 @@ pub(super) struct Contact {
     /// Its Raft messages must wait, although it is not refused.
     is_barred: bool,
     is_seed: bool,
+    /// Its last answer came from an earlier release, or from a log without a supervisor.
+    is_unprotected: bool,
+    /// The last call has failed because it lacks the supervisors' RPC.
+    lacks_rpc: bool,
     /// It has had no history id since this node began to lead in its term.
     lacks_history: bool,
     is_expired: bool,
@@ -77,6 +82,8 @@ impl Contact {
             is_refused: false,
             is_barred: false,
             is_seed: false,
+            is_unprotected: false,
+            lacks_rpc: false,
             lacks_history: false,
             is_expired: true,
             is_probed_in_step: false,
@@ -135,16 +142,13 @@ impl Contact {
                 self.is_expired
                     || self.is_barred
                     || known.digest != notice.digest
-                    || (known.commit != notice.commit && self.since_probe >= RECHECK_SECONDS)
+                    || (known.commit != notice.commit
+                        && self.since_probe >= capacity("pause of comparisons", 2..=RECHECK_SECONDS) as u32)
             }
             (None, None) => (1..UNSUPERVISED_SECONDS).contains(&self.unanswered),
             _ => true,
         }
     }
-}
-
-fn is_barred(peer: &Summary) -> bool {
-    peer.extension.as_ref().is_some_and(|extension| extension.is_barred)
 }
 
 impl GroupCore {
@@ -246,7 +250,9 @@ impl GroupCore {
         let Some(contact) = self.contact(answer.node) else { return false };
         let is_newly_refused = !answer.is_admitted && !contact.is_refused;
         contact.set_verdict(answer.is_admitted);
-        contact.is_barred = answer.admitted().is_some_and(is_barred);
+        contact.lacks_rpc = false;
+        contact.is_unprotected = answer.summary.as_ref().and_then(Summary::forgotten_to).is_none();
+        contact.is_barred = answer.admitted().is_some_and(Summary::is_barred);
         contact.lacks_history = own.role == Role::Leader
             && answer.admitted().is_some_and(|peer| {
                 peer.history.is_none() && peer.term == own.term && peer.role != Role::Leader
@@ -267,8 +273,31 @@ impl GroupCore {
     pub(crate) fn on_failure(&mut self, store: &mut StoreCore, node: u64) {
         store.link(node).on_failure(self.group);
         if let Some(contact) = self.contact(node) {
+            contact.lacks_rpc = false;
             contact.standing = None;
         }
+    }
+
+    pub(crate) fn on_missing_rpc(&mut self, node: u64) {
+        self.contact(node).into_iter().for_each(|contact| contact.lacks_rpc = true);
+    }
+
+    /// Whether something that the supervisor has learnt means that Raft must not call this peer without a new check.
+    pub(crate) fn doubts(&self, store: &StoreCore, node: u64) -> bool {
+        let is_doubtful = |contact: &Contact| {
+            let has_answered = contact.standing.is_some() && store.live_link(node).is_some();
+            contact.is_refused || !(contact.lacks_rpc || (has_answered && !contact.is_barred))
+        };
+        !self.is_current(store) || self.contacts.iter().filter(|it| it.node == node).any(is_doubtful)
+    }
+
+    /// The peers that are admitted without a proof of their history, in ascending order.
+    pub(crate) fn unprotected_peers(&self) -> Vec<u64> {
+        let is_unprotected =
+            |it: &&Contact| !it.is_refused && (it.is_unprotected || it.lacks_rpc || it.has_no_supervisor());
+        let mut nodes: Vec<u64> = self.contacts.iter().filter(is_unprotected).map(Contact::node).collect();
+        nodes.sort_unstable();
+        nodes
     }
 
     pub(crate) fn on_unknown_address(&mut self, store: &mut StoreCore, node: u64) {
@@ -293,7 +322,7 @@ impl GroupCore {
         if peer.greeting().is_none_or(|greeting| store.registry.recognizes(peer.node, &greeting.mark)) {
             // Only a reply shows that a peer without a history id accepts this node's.
             let may_be_undecided = contact.is_barred && peer.history.is_none();
-            contact.is_barred = is_barred(peer) || admission == Admission::Undecided || may_be_undecided;
+            contact.is_barred = peer.is_barred() || admission == Admission::Undecided || may_be_undecided;
         } else {
             // The caller may be a clone, which must not interrupt the original.
             contact.is_barred |= contact.since_confirmed > ADMISSION_SECONDS;

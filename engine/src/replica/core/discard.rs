@@ -9,7 +9,7 @@
 //! - Every quorum includes a peer that lacks the entry and is *fenced*: its term is too high to accept it from those leaders.
 
 use super::repair::Trouble;
-use super::{Damage, Facts, GroupCore, Library, Remedy, StoreCore};
+use super::{Damage, Facts, GroupCore, Library, Remedy};
 use crate::replica::configuration::{Configuration, is_majority};
 use crate::replica::extension::{EntryId, Possession, Question};
 use crate::replica::summary::{Summary, term_in};
@@ -29,7 +29,6 @@ impl GroupCore {
     /// Answers a peer's question. `stored` is the entry at that index, and must have been read after the facts.
     pub(crate) fn possession(
         &mut self,
-        store: &StoreCore,
         facts: &Facts,
         question: Question,
         stored: Option<EntryId>,
@@ -45,7 +44,7 @@ impl GroupCore {
             let is_corrupt =
                 facts.damage.iter().flat_map(Damage::entries).any(|it| it.contains(&entry.index));
             return if is_corrupt { Possession::Damaged } else { Possession::Have };
-        } else if facts.must_catch_up() || store.doubt(self.group).is_some() {
+        } else if facts.hold.is_some() {
             return Possession::Unknown;
         } else if facts.last.term > question.last_term {
             return Possession::Superseded;
@@ -70,7 +69,9 @@ impl GroupCore {
             let is_leader_known = facts.term > facts.last.term && witness_term >= facts.term;
             Some(Remedy::Discard { from, term: facts.term + u64::from(!is_leader_known) })
         };
-        for peer in trouble.summaries() {
+        // An old copy proves nothing: it may have forgotten the entry, and have committed another.
+        let current = || trouble.summaries().filter(|peer| !peer.is_barred());
+        for peer in current() {
             // Two logs that differ at some index also differ at each later one, so one comparison is enough.
             let index = entry.index.min(peer.commit);
             let terms = term_in(&peer.terms, index).zip(term_in(&damage.uncommitted_terms, index));
@@ -87,7 +88,7 @@ impl GroupCore {
         }
         let configurations = trouble.configurations.as_deref()?;
         let suffices = |answers: &[Possession]| {
-            let peers = trouble.summaries().filter(|peer| answers.contains(&answer_of(peer, entry, facts)));
+            let peers = current().filter(|peer| answers.contains(&answer_of(peer, entry, facts)));
             let lacking: Vec<_> = peers.map(|peer| peer.node).collect();
             prevent_commit(&lacking, configurations, entry.index, self.library)
         };
@@ -129,7 +130,24 @@ fn prevent_commit(nodes: &[u64], configurations: &[Configuration], index: u64, l
 
 #[cfg(test)]
 mod tests {
+    use seawall_format::types::GroupId;
+
     use super::*;
+    use crate::replica::core::Hold;
+
+    #[test]
+    fn a_group_that_may_have_lost_entries_does_not_say_that_it_lacks_one() {
+        let entry = EntryId { index: 5, term: 2, leader: 0 };
+        let question = Question { entry, last_term: 2, needs_fence: false };
+        let answer = |hold| {
+            let mut core = GroupCore::new(GroupId(1), 1, Library::RaftRs);
+            core.possession(&Facts { term: 3, hold, ..Facts::default() }, question, None)
+        };
+        assert_eq!(answer(None), Possession::Lack);
+        for hold in [Hold::Retracted { last: None }, Hold::Recovering, Hold::Stale, Hold::Cut, Hold::Crash] {
+            assert_eq!(answer(Some(hold)), Possession::Unknown, "{hold:?}");
+        }
+    }
 
     /// Each configuration is at the index of its position, and the entry is at index 2.
     #[track_caller]

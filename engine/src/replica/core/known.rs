@@ -21,6 +21,9 @@ pub(crate) struct KnownStores {
     pub meetings: BTreeMap<u64, Mark>,
     /// Newest first.
     pub predecessors: Vec<Predecessor>,
+    /// The store that this node had before, if a witness has shown that this one has begun its cluster again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lost_store: Option<u64>,
 }
 
 impl KnownStores {

@@ -122,6 +122,12 @@ impl Registry {
         }
     }
 
+    /// This store has been part of a fork, and has seen later states of the other old copies. Their right volumes may return.
+    pub(crate) fn forget_marks(&mut self) {
+        self.stores.marks.clear();
+        self.urgency = Urgency::Now;
+    }
+
     pub(super) fn is_recorded_by(&self, node: u64) -> bool {
         self.sessions.get(&node).is_none_or(|session| session.has_recorded)
     }
@@ -273,7 +279,11 @@ impl Registry {
     }
 
     /// Makes the store stale because of such a mark.
-    pub(super) fn convict(&mut self, peer: u64, mark: &Mark) {
+    pub(super) fn convict(&mut self, peer: u64, mark: &Mark, shows_fork: bool) {
+        if shows_fork && mark.store != self.own.store {
+            self.stores.lost_store = Some(mark.store);
+            self.urgency = Urgency::Now;
+        }
         let seen = if mark.store == self.own.store {
             "a later state of this store"
         } else {

@@ -1,4 +1,4 @@
-//! Decides when a group of an empty or stale store may vote. `SeawallRejoin.tla` models the last three of these proofs.
+//! The proofs with which a group of an empty or stale store passes the gate. `SeawallRejoin.tla` models the last three of these proofs.
 //!
 //! - The group is new: no peer had it when it first met this generation of the store, and none has seen an earlier replica.
 //! - The others have committed a token of this node, and its log has that commit.
@@ -10,33 +10,16 @@
 use std::collections::BTreeSet;
 
 use super::contacts::Contact;
+use super::gate::Proof;
 use super::repair::{Trouble, wait};
-use super::review::Answer;
+use super::review::{Answer, COMPARED_ENTRIES};
 use super::tail::{adoption, is_corrupt};
-use super::{Facts, GroupCore, Library, Obstacle, Remedy, Step, StoreCore};
+use super::waits::Wait;
+use super::{Change, Facts, GroupCore, Library, Obstacle, Remedy, Step, StoreCore, Task};
 use crate::replica::Objection;
 use crate::replica::configuration::is_majority;
 use crate::replica::history::FIRST_ENTRY;
 use crate::replica::summary::{Role, Summary};
-
-/// A cluster may have outgrown the list of members. It gets this many rounds to call before another begins.
-const ROUNDS_BEFORE_BEGINNING: u32 = 3;
-/// How long openraft's start waits for a peer to call back. After that, only `check_peer` keeps a clone out.
-const INTRODUCTION_SECONDS: u32 = 3;
-/// Long enough for an idle group of a large store to call a member that has just appeared.
-const DECLARATION_SECONDS: u32 = 6;
-
-/// One attempt to rejoin.
-#[derive(Default)]
-pub(super) struct Rejoin {
-    generation: u64,
-    /// The first index that may hold the token.
-    token_from: Option<u64>,
-    /// A commit index that covers the token.
-    committed_at: Option<u64>,
-    /// The term that the node must store, after it has heard all voters.
-    next_term: Option<u64>,
-}
 
 pub(super) fn object(objection: Objection) -> Step {
     wait(Obstacle::Objection(objection))
@@ -76,7 +59,7 @@ fn absent(trouble: &Trouble, facts: &Facts, own: u64, voters: &[Vec<u64>]) -> Ve
 impl GroupCore {
     /// Where to look for the token that [`Remedy::CommitToken`] has proposed.
     pub(crate) fn token_from(&self) -> Option<u64> {
-        self.trouble.as_ref()?.rejoin.token_from
+        self.trouble.as_ref()?.attempt.token_from
     }
 
     pub(crate) fn has_heard_leader(&self) -> bool {
@@ -84,7 +67,7 @@ impl GroupCore {
     }
 
     pub(crate) fn on_token_committed(&mut self, commit: u64) {
-        self.trouble.get_or_insert_default().rejoin.committed_at = Some(commit);
+        self.trouble.get_or_insert_default().attempt.committed_at = Some(commit);
     }
 
     /// The members that this node would begin a cluster with.
@@ -122,131 +105,168 @@ impl GroupCore {
     }
 
     /// A group that was declared new may know no peer to ask. If one lists the group, its members get time to call.
-    pub(super) fn await_callers(&self, store: &StoreCore, facts: &Facts) -> Option<Step> {
+    pub(super) fn await_callers(&mut self, store: &StoreCore, facts: &Facts) -> Option<Step> {
         let is_due = facts.generation.is_declared
             && facts.is_empty()
             && self.contacts.is_empty()
-            && self.seconds <= DECLARATION_SECONDS
-            && store.registry.is_listed(self.group.0);
+            && store.registry.is_listed(self.group.0)
+            && self.awaits(Wait::Members, store);
         is_due.then(|| object(Objection::Empty { absent: Vec::new() }))
     }
 
-    /// Returns `None` if a recovering group should fetch committed entries from its peers.
-    pub(super) fn settle_recovering(
-        &self,
-        trouble: &Trouble,
+    /// The proof of a recovering group, or its next step. The engine itself ends the hold once it has seen the tokens committed.
+    pub(super) fn prove_recovered(
+        &mut self,
+        trouble: &mut Trouble,
         store: &StoreCore,
         facts: &Facts,
-    ) -> Option<Step> {
+    ) -> Result<Proof, Step> {
         // A restore drops the records of the application's first state, which only a peer's snapshot can replace.
         let lacks_first_state =
             self.library == Library::RaftRs && facts.purged > 0 && self.configuration.voters.is_empty();
-        if lacks_first_state {
-            return None;
-        } else if !facts.is_empty() {
-            return self.settle_restored(trouble, store, facts);
+        let is_automatic = store.registry.is_automatic;
+        let voters = self.reported_voters(trouble);
+        let can_compare = self.can_compare(trouble, store, facts, &voters);
+        let logs = Proof::Logs { next_term: 0 };
+        if lacks_first_state || !facts.is_empty() {
+            // A stale group neither keeps retained entries nor replays its log, and a corrupt peer may need either.
+            let may_be_needed = facts.retains_entries || trouble.summaries().any(is_corrupt);
+            let is_due = is_automatic && can_compare && !may_be_needed && !lacks_first_state;
+            return if is_due { Ok(logs) } else { Err(self.catch_up(trouble, store, facts)) };
         } else if self.is_new(trouble, store, facts) {
-            return Some(self.clear(trouble, store));
+            return Ok(Proof::New);
         }
+        let is_unwritten = is_unwritten(trouble, facts);
         if let Some(peer) =
             current(trouble).find(|peer| peer.last < FIRST_ENTRY.0 && self.has_other_voters(peer))
-            && is_unwritten(trouble, facts)
+            && is_unwritten
             && founded_at(trouble).is_none()
         {
-            return Some(object(Objection::OtherMembers {
+            return Err(object(Objection::OtherMembers {
                 peer: peer.node,
                 members: peer.voter_sets().concat(),
             }));
         }
-        let is_automatic = store.registry.is_automatic;
-        let may_begin = is_automatic && is_unwritten(trouble, facts) && !self.has_any_past(trouble, store);
+        let may_begin = is_automatic && is_unwritten && !self.has_any_past(trouble, store);
         if may_begin && let Some(objection) = self.object_to_beginning(trouble, store, facts) {
-            return Some(object(objection));
+            return Err(object(objection));
         }
-        let voters = self.reported_voters(trouble);
-        if (is_automatic || is_unwritten(trouble, facts)) && self.can_compare(trouble, store, facts, &voters)
-        {
+        if (is_automatic || is_unwritten) && can_compare {
             // Nothing is left to compare if no node has voted.
-            let is_untouched = trouble.summaries().all(|peer| peer.term == 0) && is_unwritten(trouble, facts);
-            return Some(if is_untouched {
-                self.clear(trouble, store)
-            } else {
-                trouble.require(Remedy::MakeStale)
-            });
+            let is_untouched = is_unwritten && trouble.summaries().all(|peer| peer.term == 0);
+            return Ok(if is_untouched { Proof::New } else { logs });
         }
         let may_have_leader = trouble.has_leader() || trouble.peers().any(|peer| peer.summary.is_none());
-        (is_automatic && !may_have_leader).then(|| self.await_peers(trouble, store))
+        if is_automatic && !may_have_leader {
+            return Err(self.await_peers(trouble, store));
+        }
+        Err(self.catch_up(trouble, store, facts))
     }
 
-    /// A group with entries goes on as a stale one if the others cannot commit its token, as with two voters.
-    fn settle_restored(&self, trouble: &Trouble, store: &StoreCore, facts: &Facts) -> Option<Step> {
-        // A stale group neither keeps retained entries nor replays its log, and a corrupt peer may need either.
-        let may_be_needed = facts.retains_entries || trouble.summaries().any(is_corrupt);
-        let is_due = store.registry.is_automatic
-            && !may_be_needed
-            && self.can_compare(trouble, store, facts, &self.reported_voters(trouble));
-        is_due.then(|| trouble.require(Remedy::MakeStale))
+    /// A peer that does not have this node as a member may be a deposed leader, and its log would look like a removal.
+    fn catch_up(&mut self, trouble: &mut Trouble, store: &StoreCore, facts: &Facts) -> Step {
+        // Another copy may still be acknowledging entries.
+        let leader =
+            trouble.summaries().find(|peer| peer.role == Role::Leader && peer.members.contains(self.node));
+        if leader.is_some_and(|leader| !store.registry.is_introduced(leader.node)) {
+            return self.await_peers(trouble, store);
+        }
+        let may_know_node = |peer: &Summary| {
+            peer.members.contains(self.node) || (is_corrupt(peer) && peer.members.voters.is_empty())
+        };
+        let sources = trouble.peers().filter(|peer| peer.admitted().is_none_or(may_know_node));
+        let sources: Vec<_> = sources.map(|peer| Remedy::CatchUp { peer: peer.node }).collect();
+        if sources.is_empty() && trouble.has_leader() {
+            return wait(Obstacle::NotAMember);
+        }
+        let step = trouble.untried(sources).or_else(|| self.begin_replay(trouble, facts));
+        step.unwrap_or_else(|| wait(Obstacle::CatchingUp { answered: trouble.answered() }))
     }
 
-    /// The next step of a stale group.
-    pub(super) fn rejoin(&self, trouble: &mut Trouble, store: &StoreCore, facts: &Facts) -> Step {
-        let generation = store.registry.generation();
-        if trouble.rejoin.generation != generation {
-            trouble.rejoin = Rejoin { generation, ..Rejoin::default() };
+    /// The proof of a stale group, or its next step.
+    pub(super) fn prove_current(
+        &self,
+        trouble: &mut Trouble,
+        store: &StoreCore,
+        facts: &Facts,
+    ) -> Result<Proof, Step> {
+        if trouble.attempt.committed_at.is_some_and(|at| at <= facts.commit) {
+            return Ok(Proof::Token);
+        } else if self.is_new(trouble, store, facts) {
+            return Ok(Proof::New);
         }
-        let Rejoin { committed_at, next_term, .. } = trouble.rejoin;
-        if let Some(term) = next_term.filter(|term| *term > facts.term) {
-            return trouble.require(Remedy::RaiseTerm(term));
-        } else if next_term.is_some()
-            || committed_at.is_some_and(|at| at <= facts.commit)
-            || self.is_new(trouble, store, facts)
-        {
-            return self.clear(trouble, store);
-        }
-        // The log of a peer that does not have this node as a member would look like a removal.
-        let is_source = |peer: &Summary| !peer.is_recovering && peer.members.contains(self.node);
-        let sources = trouble.peers().filter(|peer| peer.admitted().is_some_and(is_source));
+        let sources = trouble.peers().filter(|peer| peer.admitted().is_some_and(|it| self.is_source(it)));
         let fetch = |answer: &Answer| match answer.admitted() {
-            Some(peer) if facts.is_empty() && self.has_other_voters(peer) => {
+            Some(peer) if facts.commit < FIRST_ENTRY.0 && self.has_other_voters(peer) => {
                 Some(Remedy::FetchSnapshot { peer: peer.node, min_index: peer.purged.max(FIRST_ENTRY.0) })
             }
             _ => adoption(answer, facts, true),
         };
         if let Some(step) = trouble.untried(sources.filter_map(fetch)) {
-            return step;
+            return Err(step);
         }
         if self.has_compared_all(trouble, store, facts) {
             let highest = trouble.summaries().map(|peer| peer.term).fold(facts.term, u64::max);
-            trouble.rejoin.next_term = Some(highest.saturating_add(u64::from(highest > 0)));
-            return self.rejoin(trouble, store, facts);
+            return Ok(Proof::Logs { next_term: highest.saturating_add(u64::from(highest > 0)) });
         }
+        Err(self.request_token(trouble.attempt.committed_at.is_none(), trouble, store))
+    }
+
+    /// Committed entries cannot be truncated, so a retracted log gives way to a snapshot that ends after it.
+    pub(super) fn replace_log(
+        &self,
+        last: Option<u64>,
+        trouble: &mut Trouble,
+        store: &StoreCore,
+        facts: &Facts,
+    ) -> Result<Proof, Step> {
+        // Until it stopped, Raft may have installed a snapshot of the fork.
+        let last = last.ok_or_else(|| trouble.require(Remedy::Record(Change::MarkRetractedEnd)))?;
+        if facts.purged > last {
+            return Ok(Proof::Snapshot);
+        }
+        let is_ahead = |peer: &&Summary| self.is_source(peer) && peer.commit > last;
+        // A node that was reverted together with its memory has continued its leadership, so only the contents show its writes.
+        let first = last.saturating_sub(COMPARED_ENTRIES).max(facts.purged).max(FIRST_ENTRY.0 - 1) + 1;
+        let remedies = |peer: &Summary| {
+            let first = first.max(peer.purged + 1);
+            let comparison = Remedy::Ask(peer.node, Task::CompareEntries { first, last });
+            let fetch = Remedy::FetchSnapshot { peer: peer.node, min_index: last + 1 };
+            (first <= last).then_some(comparison).into_iter().chain([fetch])
+        };
+        let step = trouble.untried(trouble.summaries().filter(is_ahead).flat_map(remedies));
+        // An idle cluster may have committed less than this node has. Each token adds an entry.
+        let is_due = !trouble.summaries().any(|peer| is_ahead(&peer));
+        Err(step.unwrap_or_else(|| self.request_token(is_due, trouble, store)))
+    }
+
+    /// The log of a peer that does not have this node as a member would look like a removal.
+    fn is_source(&self, peer: &Summary) -> bool {
+        !peer.is_recovering && peer.members.contains(self.node)
+    }
+
+    fn request_token(&self, is_due: bool, trouble: &mut Trouble, store: &StoreCore) -> Step {
         let Some(leader) = current(trouble).find(|peer| peer.role == Role::Leader) else {
             return self.await_peers(trouble, store);
         };
         let Summary { node: peer, commit, .. } = *leader;
-        if !is_source(leader) {
+        if !self.is_source(leader) {
             return wait(Obstacle::NotAMember);
         }
-        trouble.rejoin.token_from.get_or_insert(commit + 1);
-        let is_due = committed_at.is_none() && store.registry.is_introduced(peer);
-        let step = trouble.untried(is_due.then_some(Remedy::CommitToken { peer }));
-        step.unwrap_or_else(|| self.await_peers(trouble, store))
+        trouble.attempt.token_from.get_or_insert(commit + 1);
+        let remedy = (is_due && store.registry.is_introduced(peer)).then_some(Remedy::CommitToken { peer });
+        trouble.untried(remedy).unwrap_or_else(|| self.await_peers(trouble, store))
     }
 
     /// Returns `None` once the peers that answer have reached and recorded this copy, or cannot be waited for.
-    pub(super) fn introduce(&self, trouble: &mut Trouble, store: &StoreCore) -> Option<Step> {
+    pub(super) fn introduce(&mut self, trouble: &Trouble, store: &StoreCore) -> Option<Step> {
         let is_unannounced = trouble.peers().any(|peer| !store.registry.is_recorded_by(peer.node));
         if is_unannounced && trouble.own.is_recovering {
             return Some(wait(Obstacle::InProgress));
         }
         // With raft-rs, each message is checked.
         let peers = self.unreached(trouble, store).filter(|_| self.library == Library::Openraft)?;
-        let waited = self.seconds - *trouble.unreached_since.get_or_insert(self.seconds);
-        (waited < INTRODUCTION_SECONDS).then(|| object(Objection::Unreached { peers }))
-    }
-
-    fn clear(&self, trouble: &Trouble, store: &StoreCore) -> Step {
-        trouble.require(Remedy::MakeCurrent { generation: store.registry.generation() })
+        self.awaits(Wait::CallBack, store).then(|| object(Objection::Unreached { peers }))
     }
 
     fn unreached(&self, trouble: &Trouble, store: &StoreCore) -> Option<Vec<u64>> {
@@ -255,7 +275,7 @@ impl GroupCore {
         (!peers.is_empty()).then_some(peers)
     }
 
-    pub(super) fn await_peers(&self, trouble: &Trouble, store: &StoreCore) -> Step {
+    fn await_peers(&self, trouble: &Trouble, store: &StoreCore) -> Step {
         object(match self.unreached(trouble, store) {
             Some(peers) => Objection::Unreached { peers },
             None => Objection::Stale { current: current(trouble).map(|peer| peer.node).collect() },
@@ -268,7 +288,10 @@ impl GroupCore {
         let was_seen = registry.is_listed(self.group.0)
             || self.had_earlier_replica
             || trouble.summaries().any(|peer| peer.sighting_of(self.node).is_some());
-        let has_witnesses = !(facts.is_recovering && (self.contacts.is_empty() || self.is_sole_voter()));
+        // A stale store that restarts knows no peer yet, and has not saved their lists of groups.
+        let lacks_lists =
+            self.contacts.is_empty() && (facts.is_recovering() || registry.has_unknown_groups());
+        let has_witnesses = !(lacks_lists || (facts.is_recovering() && self.is_sole_voter()));
         facts.is_empty()
             && facts.term == 0
             && !was_seen
@@ -299,7 +322,12 @@ impl GroupCore {
             || trouble.summaries().any(|peer| has_past(peer) || peer.had_earlier_replica())
     }
 
-    fn object_to_beginning(&self, trouble: &Trouble, store: &StoreCore, facts: &Facts) -> Option<Objection> {
+    fn object_to_beginning(
+        &mut self,
+        trouble: &Trouble,
+        store: &StoreCore,
+        facts: &Facts,
+    ) -> Option<Objection> {
         let voters = self.reported_voters(trouble);
         if !voters.concat().contains(&self.node) {
             return Some(Objection::Unlisted);
@@ -312,7 +340,7 @@ impl GroupCore {
             }
         }
         let absent = absent(trouble, facts, self.node, &voters);
-        (!absent.is_empty() || store.round() < ROUNDS_BEFORE_BEGINNING).then_some(Objection::Empty { absent })
+        (!absent.is_empty() || self.awaits(Wait::Cluster, store)).then_some(Objection::Empty { absent })
     }
 
     /// The sets of voters of the newest membership that a current peer has, or else the first members.
@@ -369,7 +397,7 @@ mod tests {
 
     #[test]
     fn a_declared_group_without_peers_waits_for_a_call_if_it_is_listed() {
-        for (listed, seconds, starts) in [(1, 1, false), (1, DECLARATION_SECONDS + 1, true), (2, 1, true)] {
+        for (listed, seconds, starts) in [(1, 1, false), (1, 7, true), (2, 1, true)] {
             let mut store = StoreCore::default();
             store.registry.groups.lists.insert(2, GroupList::union(vec![listed], [].iter()));
             let mut core = GroupCore { seconds, ..GroupCore::new(GroupId(1), 1, Library::Openraft) };

@@ -12,11 +12,15 @@
 
 use std::cmp::Reverse;
 
-use super::rejoin::{Rejoin, object};
+use super::gate::Attempt;
+use super::rejoin::object;
 use super::review::Answer;
 use super::store::Batch;
-use super::tail::{Comparison, is_corrupt};
-use super::{Damage, Directive, Facts, GroupCore, Library, Obstacle, Outcome, Remedy, Step, StoreCore};
+use super::tail::is_corrupt;
+use super::waits::Wait;
+use super::{
+    Change, Damage, Directive, Facts, GroupCore, Library, Obstacle, Outcome, Remedy, Step, StoreCore, Task,
+};
 use crate::replica::configuration::Configuration;
 use crate::replica::summary::{Role, Summary};
 use crate::replica::{Fault, Objection};
@@ -55,6 +59,8 @@ pub(super) struct Trouble {
     tried: Vec<Remedy>,
     /// The peers whose whole logs this step has taken.
     adopted: Vec<u64>,
+    /// The peers whose entries this step could not compare. They count as absent, so nothing is taken from them.
+    uncompared: Vec<u64>,
     /// The remedy that this step has left unfinished, and that of the last step.
     unfinished: Option<Remedy>,
     resumed: Option<Remedy>,
@@ -74,12 +80,11 @@ pub(super) struct Trouble {
     /// The end of the missing entries that prevent that, once they have been logged.
     pub(super) reported_gap: Option<u64>,
     pub(super) needs_fence: bool,
-    pub(super) comparison: Comparison,
+    /// This step has found other entries on a peer that may be about to yield.
+    pub(super) is_disputed: bool,
+    pub(super) attempt: Attempt,
     /// The leader that has reported this node's removal, and its step count at that time.
     pub(super) removed_by: Option<(u64, u64)>,
-    pub(super) rejoin: Rejoin,
-    /// The second since which the start has waited for a peer to call back.
-    pub(super) unreached_since: Option<u32>,
 }
 
 impl Trouble {
@@ -87,6 +92,8 @@ impl Trouble {
         self.answers.clear();
         self.tried.clear();
         self.adopted.clear();
+        self.uncompared.clear();
+        self.is_disputed = false;
         self.resumed = self.unfinished.take();
         self.fruitless_steps = self.fruitless_steps.saturating_add(1);
     }
@@ -102,6 +109,9 @@ impl Trouble {
 
     pub(super) fn add_answer(&mut self, own: &Summary, answer: Answer) {
         self.own.clone_from(own);
+        if self.uncompared.contains(&answer.node) {
+            return;
+        }
         self.answers.retain(|other| other.node != answer.node);
         self.answers.push(answer);
         let rank = |peer: &Summary| ((peer.role == Role::Leader).then_some(peer.term), peer.commit);
@@ -126,7 +136,9 @@ impl Trouble {
     }
 
     pub(super) fn has_compared(&self, node: u64) -> bool {
-        self.tried.iter().any(|remedy| matches!(remedy, Remedy::CompareEntries { peer, .. } if *peer == node))
+        self.tried
+            .iter()
+            .any(|remedy| matches!(remedy, Remedy::Ask(peer, Task::CompareEntries { .. }) if *peer == node))
     }
 
     pub(super) fn has_adopted(&self, peer: u64) -> bool {
@@ -171,7 +183,8 @@ impl Trouble {
     fn copy(&mut self, store: &mut StoreCore, damage: &Damage) -> Option<Step> {
         let peers = self.answered();
         let with_entries = || peers.iter().filter(|_| damage.first_entry().is_some());
-        let entries = |is_shared| with_entries().map(move |&peer| Remedy::CopyEntries { peer, is_shared });
+        let entries =
+            |is_shared| with_entries().map(move |&peer| Remedy::Ask(peer, Task::CopyEntries { is_shared }));
         if self.sharing == Sharing::NotBegun && damage.groups > 1 && with_entries().next().is_some() {
             if let Some(step) = self.untried(entries(true)) {
                 return Some(step);
@@ -191,9 +204,10 @@ impl Trouble {
                 store.batch = Batch { number: number + 1, ..Batch::default() };
             }
             self.sharing = Sharing::Over;
-            return Some(Step::Try(Remedy::StoreCopies));
+            return Some(Step::Try(Remedy::Record(Change::StoreCopies)));
         }
-        let chunks = peers.iter().filter(|_| damage.has_snapshot()).map(|&peer| Remedy::CopyChunks { peer });
+        let chunks =
+            peers.iter().filter(|_| damage.has_snapshot()).map(|&peer| Remedy::Ask(peer, Task::CopyChunks));
         self.untried(entries(false).chain(chunks))
     }
 
@@ -206,14 +220,19 @@ impl Trouble {
 
     fn replacements(&self, damage: &Damage) -> impl Iterator<Item = Remedy> {
         let is_due = damage.first_entry().is_some() && self.fruitless_steps >= STEPS_BEFORE_REPLACING;
-        self.summaries().filter(move |_| is_due).map(|peer| Remedy::ReplaceEntries { peer: peer.node })
+        // A retracted log passes for an empty one, but may have a blank entry under the id of a write.
+        let is_source =
+            |peer: &Summary| (peer.last > 0 || peer.retains_entries()) && self.own.may_take_log_of(peer);
+        let sources = self.summaries().filter(move |peer| is_due && is_source(peer));
+        sources.map(|peer| Remedy::Ask(peer.node, Task::ReplaceEntries))
     }
 
     /// The peers that have committed enough for a snapshot that repairs the first corruption.
     fn snapshot_sources(&self, damage: &Damage) -> impl Iterator<Item = Remedy> {
         let min_index =
             damage.first_entry().filter(|_| !damage.has_snapshot()).unwrap_or(0).max(self.snapshot);
-        let ahead = self.peers().filter(move |peer| peer.admitted().is_none_or(|it| it.commit >= min_index));
+        let is_source = move |peer: &Summary| peer.commit >= min_index && self.own.may_take_log_of(peer);
+        let ahead = self.peers().filter(move |peer| peer.admitted().is_none_or(is_source));
         ahead.map(move |peer| Remedy::FetchSnapshot { peer: peer.node, min_index })
     }
 }
@@ -245,8 +264,14 @@ impl GroupCore {
                 trouble.forget_log();
             }
             (_, Outcome::Unfinished) => trouble.unfinished = Some(remedy),
-            (Remedy::AdoptLog { peer, .. }, Outcome::Finished) => {
-                trouble.comparison.finish(peer);
+            // The answers of this step were compared with another summary of this node.
+            (Remedy::Record(Change::EndRetraction), Outcome::Finished) => trouble.answers.clear(),
+            (Remedy::Ask(peer, Task::CompareEntries { .. }), Outcome::Failed) => {
+                trouble.answers.retain(|answer| answer.node != peer);
+                trouble.uncompared.push(peer);
+            }
+            (Remedy::Ask(peer, Task::AdoptLog { .. }), Outcome::Finished) => {
+                trouble.attempt.finished.insert(peer);
                 trouble.adopted.push(peer);
                 trouble.forget_log();
                 trouble.tried.retain(|remedy| *remedy != Remedy::ReadLog);
@@ -317,7 +342,8 @@ impl GroupCore {
         self.must_inquire = trouble.answers.iter().any(|answer| answer.is_suspicious(&trouble.own));
         self.review(trouble).inspect_err(|_| self.withdraw(store))?;
 
-        let step = match &facts.damage {
+        // The snapshot that replaces a retracted log also repairs it.
+        let step = match facts.damage.as_ref().filter(|_| !facts.is_retracted()) {
             _ if trouble.unfinished.is_some() => wait(Obstacle::InProgress),
             Some(damage) => self.repair(trouble, store, facts, damage)?,
             None if self.is_replaying() => self.replay(trouble).unwrap_or(wait(Obstacle::InProgress)),
@@ -336,33 +362,26 @@ impl GroupCore {
     fn prepare(&mut self, trouble: &mut Trouble, store: &mut StoreCore, facts: &Facts) -> Step {
         if let Some(objection) = store.registry.objection() {
             return object(objection.clone());
-        } else if trouble.answers().any(Answer::yields) {
+        } else if trouble.is_disputed || trouble.answers().any(Answer::yields) {
             return object(Objection::SecondCluster);
-        } else if !facts.must_catch_up() {
-            return self.start(trouble, store, facts);
         }
-        store.confirm_tail(self.group);
-        if facts.is_stale {
-            return self.rejoin(trouble, store, facts);
+        let has_own_history = !facts.is_recovering() && !facts.is_retracted();
+        if has_own_history && let Some(step) = self.compare_last_entries(trouble, facts) {
+            return step;
+        } else if !trouble.uncompared.is_empty() && self.awaits(Wait::Comparison, store) {
+            return wait(Obstacle::CutWrite { absent: trouble.uncompared.clone() });
         }
-        self.settle_recovering(trouble, store, facts).unwrap_or_else(|| self.catch_up(trouble, store, facts))
-    }
-
-    /// The last steps of an intact group before Raft starts.
-    fn start(&mut self, trouble: &mut Trouble, store: &mut StoreCore, facts: &Facts) -> Step {
-        if let Some(step) =
-            self.await_callers(store, facts).or_else(|| self.compare_unrecorded(trouble, facts))
+        if facts.must_catch_up() {
+            // The proof of a catch-up covers the last write too.
+            store.confirm_tail(self.group);
+        } else if let Some(step) =
+            self.await_callers(store, facts).or_else(|| self.anticipate_requests(trouble, facts))
         {
             return step;
         }
-        if self.keeps_raft {
-            self.anticipate_requests(trouble, facts);
-        }
-        if self.fence > facts.term {
-            return trouble.require(Remedy::RaiseTerm(self.fence));
-        }
-        let step = self.compare_tail(trouble, store, facts).or_else(|| self.introduce(trouble, store));
-        step.unwrap_or(Step::Done(Directive::Start))
+        let step =
+            facts.hold.or(self.lag.hold()).and_then(|hold| self.pass_gate(hold, trouble, store, facts));
+        step.or_else(|| self.introduce(trouble, store)).unwrap_or(Step::Done(Directive::Start))
     }
 
     fn repair(
@@ -429,26 +448,6 @@ impl GroupCore {
         }
         is_due
     }
-
-    /// A peer that does not have this node as a member may be a deposed leader, and its log would look like a removal.
-    fn catch_up(&mut self, trouble: &mut Trouble, store: &StoreCore, facts: &Facts) -> Step {
-        // Another copy may still be acknowledging entries.
-        let leader =
-            trouble.summaries().find(|peer| peer.role == Role::Leader && peer.members.contains(self.node));
-        if leader.is_some_and(|leader| !store.registry.is_introduced(leader.node)) {
-            return self.await_peers(trouble, store);
-        }
-        let may_know_node = |peer: &Summary| {
-            peer.members.contains(self.node) || (is_corrupt(peer) && peer.members.voters.is_empty())
-        };
-        let sources = trouble.peers().filter(|peer| peer.admitted().is_none_or(may_know_node));
-        let sources: Vec<_> = sources.map(|peer| Remedy::CatchUp { peer: peer.node }).collect();
-        if sources.is_empty() && trouble.has_leader() {
-            return wait(Obstacle::NotAMember);
-        }
-        let step = trouble.untried(sources).or_else(|| self.begin_replay(trouble, facts));
-        step.unwrap_or_else(|| wait(Obstacle::CatchingUp { answered: trouble.answered() }))
-    }
 }
 
 #[cfg(test)]
@@ -472,11 +471,16 @@ mod tests {
             first_corrupt: Some(first_corrupt_on_peer),
             ..Extension::default()
         };
-        let summary =
-            Some(Summary { node: 2, commit: 9, extension: Some(extension.into()), ..Summary::default() });
+        let summary = Some(Summary {
+            node: 2,
+            commit: 9,
+            last: 9,
+            extension: Some(extension.into()),
+            ..Summary::default()
+        });
         let mut trouble = Trouble {
             answers: vec![Answer { node: 2, summary, is_admitted: true, steps: None }],
-            tried: vec![Remedy::CopyEntries { peer: 2, is_shared: false }],
+            tried: vec![Remedy::Ask(2, Task::CopyEntries { is_shared: false })],
             saved_at: Some(0),
             fruitless_steps: seconds,
             ..Trouble::default()
@@ -494,7 +498,7 @@ mod tests {
     #[test]
     fn a_state_machine_that_cannot_be_saved_ends_only_if_a_peer_has_its_data() {
         assert_eq!(after_waiting(SAVE_SECONDS, 6, false), [Step::Done(Directive::Stop)]);
-        let keeps_it = [Step::Try(Remedy::ReplaceEntries { peer: 2 }), Step::Done(Directive::Save)];
+        let keeps_it = [Step::Try(Remedy::Ask(2, Task::ReplaceEntries)), Step::Done(Directive::Save)];
         assert_eq!(after_waiting(SAVE_SECONDS, 5, false), keeps_it);
         assert_eq!(after_waiting(SAVE_SECONDS, 5, true), keeps_it);
     }
@@ -503,5 +507,17 @@ mod tests {
     fn a_shutdown_relies_on_a_peer_sooner() {
         assert_eq!(after_waiting(BLOCKING_SAVE_SECONDS, 6, false), [Step::Done(Directive::Save)]);
         assert_eq!(after_waiting(BLOCKING_SAVE_SECONDS, 6, true), [Step::Done(Directive::Stop)]);
+    }
+
+    #[test]
+    fn a_peer_whose_entries_could_not_be_compared_is_no_source() {
+        for (outcome, sources) in [(Outcome::Finished, &[2][..]), (Outcome::Failed, &[])] {
+            let mut core = GroupCore::new(GroupId(1), 1, Library::Openraft);
+            let summary = Some(Summary { node: 2, ..Summary::default() });
+            let answer = Answer { node: 2, summary, is_admitted: true, steps: None };
+            core.trouble.get_or_insert_default().add_answer(&Summary::default(), answer);
+            core.on_outcome(Remedy::Ask(2, Task::CompareEntries { first: 2, last: 5 }), outcome);
+            assert_eq!(core.trouble.unwrap().answered(), sources, "{outcome:?}");
+        }
     }
 }

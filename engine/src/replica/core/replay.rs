@@ -7,10 +7,11 @@
 use super::repair::{Trouble, has_intact_state};
 use super::tail::needs_help;
 use super::{Directive, Facts, GroupCore, Remedy, Step};
+use crate::failpoints::capacity;
 use crate::replica::summary::{Role, Summary};
 
 /// The peers get this long to find another repair.
-const DELAY_SECONDS: u32 = 15;
+const DELAY_SECONDS: usize = 15;
 
 fn corrupt_snapshot(peer: &Summary) -> Option<u64> {
     peer.extension.as_ref().filter(|_| needs_help(peer))?.corrupt_snapshot
@@ -49,7 +50,9 @@ impl GroupCore {
             );
         }
         let index = needed_index(trouble, facts)?;
-        if self.seconds - *trouble.replay_needed_at.get_or_insert(self.seconds) < DELAY_SECONDS {
+        if self.seconds - *trouble.replay_needed_at.get_or_insert(self.seconds)
+            < capacity("delay of a replay", 2..=DELAY_SECONDS) as u32
+        {
             return None;
         }
         if let Some(step) = trouble.untried([Remedy::RepairLocally, Remedy::ReadLog]) {

@@ -1,14 +1,13 @@
 //! Decides what the peers' histories and memberships mean for this node.
 
 use super::repair::Trouble;
-use super::{Facts, GroupCore, Library, Remedy, Step};
+use super::waits::Wait;
+use super::{Facts, GroupCore, Library, Remedy, Step, StoreCore, Task};
 use crate::replica::Fault;
 use crate::replica::history::FIRST_ENTRY;
 use crate::replica::summary::{Role, Summary};
 
-/// How long a group waits for what its leader records, before it accepts another peer's.
-const HISTORY_SECONDS: u32 = 3;
-const COMPARED_ENTRIES: u64 = 16;
+pub(super) const COMPARED_ENTRIES: u64 = 16;
 
 /// A peer's reply to a probe.
 #[derive(Clone, Debug)]
@@ -45,13 +44,16 @@ impl Answer {
 impl GroupCore {
     /// A leadership may be recorded later than its first entry. If this node's last one is not recorded on both sides, only
     /// the entries can show a fork. With openraft, the comparison is inexact, so it is skipped if neither side has a record.
-    pub(super) fn compare_unrecorded(&self, trouble: &Trouble, facts: &Facts) -> Option<Step> {
+    ///
+    /// A leader that was reverted together with its memory continues a leadership that both sides have recorded. So a stale
+    /// group compares its entries in that case too.
+    pub(super) fn compare_last_entries(&self, trouble: &Trouble, facts: &Facts) -> Option<Step> {
         let knows_last = |summary: &Summary| {
             summary.leaderships().iter().any(|it| it.is_of(facts.last.term, facts.last.leader))
         };
         let comparison = |peer: &Summary| {
             let is_due = match [knows_last(&trouble.own), knows_last(peer)] {
-                [true, true] => false,
+                [true, true] => facts.is_stale(),
                 [false, false] => self.library == Library::RaftRs,
                 _ => true,
             };
@@ -59,19 +61,17 @@ impl GroupCore {
             let before = [facts.purged, peer.purged, FIRST_ENTRY.0 - 1]
                 .into_iter()
                 .fold(last.saturating_sub(COMPARED_ENTRIES), u64::max);
-            (is_due && before < last).then_some(Remedy::CompareEntries {
-                peer: peer.node,
-                first: before + 1,
-                last,
-            })
+            (is_due && before < last)
+                .then_some(Remedy::Ask(peer.node, Task::CompareEntries { first: before + 1, last }))
         };
-        let peers =
-            trouble.summaries().filter(|peer| peer.greeting().is_some() && !trouble.has_compared(peer.node));
+        // An old copy that has gone on alone must not stop a node that starts.
+        let is_current = |peer: &&Summary| peer.greeting().is_some() && !peer.is_recovering;
+        let peers = trouble.summaries().filter(is_current).filter(|peer| !trouble.has_compared(peer.node));
         trouble.untried(peers.filter_map(comparison))
     }
 
     /// Whether the peer has recorded a history id or a leadership that this node's own leader may be about to contradict.
-    pub(crate) fn should_await_history(&mut self, own: &Summary, peer: &Summary) -> bool {
+    pub(crate) fn should_await_history(&mut self, store: &StoreCore, own: &Summary, peer: &Summary) -> bool {
         let knows_term = |summary: &Summary| {
             summary.leaderships().iter().any(|it| it.term == own.term && it.has_committed())
         };
@@ -80,10 +80,19 @@ impl GroupCore {
             own.history.is_none() && peer.history.is_some() && peer.greeting().is_some() && !is_related;
         let offers_leadership = peer.role == Role::Stopped && knows_term(peer) && !knows_term(own);
         if !(offers_id || offers_leadership) || !self.is_running() || own.last < FIRST_ENTRY.0 {
-            self.offered_at.take_if(|_| knows_term(own) && own.history.is_some());
+            self.waits.leader.take_if(|_| knows_term(own) && own.history.is_some());
             return false;
         }
-        self.seconds - *self.offered_at.get_or_insert(self.seconds) < HISTORY_SECONDS
+        self.awaits(Wait::Leader, store)
+    }
+
+    /// Reports that a peer has other entries. Returns whether this node must stop.
+    ///
+    /// A witness returns to a reverted majority, whose nodes must call it back before they believe it. It must not stop first.
+    pub(crate) fn on_other_entries(&mut self, node: u64) -> bool {
+        let may_yield = self.summary_of(node).is_some_and(Summary::is_barred);
+        self.trouble.get_or_insert_default().is_disputed = may_yield;
+        !may_yield
     }
 
     /// Whether a peer that this step has refused began with the same history.

@@ -7,26 +7,19 @@ use std::time::Duration;
 
 use seawall_format::types::GroupId;
 
+use super::Hold;
 use super::link::Link;
 use super::registry::Registry;
+use crate::failpoints::capacity;
 use crate::replica::extension::{Bulletin, Notice, Version};
 
 /// Keeps a bulletin below 1 MiB. The remaining notices follow in the next round.
 const MAX_NOTICES: usize = 12_000;
 /// A link is forgotten after this many rounds in which no group has used it.
-const IDLE_LINK_ROUNDS: u32 = 600;
+const IDLE_LINK_ROUNDS: usize = 600;
 const WARNING_ROUNDS: u32 = 60;
 /// After a crash, a slow peer may have the only copy of the last write.
 const TIMEOUT_IN_DOUBT: Duration = Duration::from_secs(5);
-
-/// Why the end of a group's log must be compared with its peers'.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Doubt {
-    /// The store was not closed. A last write that was destroyed completely would have left no trace.
-    Crash,
-    /// Recovery has cut a torn or damaged write.
-    Cut,
-}
 
 /// The groups whose copies of corrupt entries wait to be stored together.
 #[derive(Clone, Copy, Default)]
@@ -49,9 +42,13 @@ pub(crate) struct StoreCore {
     /// The last round in which a peer has called.
     called_in: u32,
     warned_in: Option<u32>,
-    doubt: Option<Doubt>,
+    /// Why the ends of the logs must be compared with the peers'.
+    doubt: Option<Hold>,
     /// The groups to which the doubt still applies.
     unconfirmed: BTreeSet<GroupId>,
+    /// The groups without a term. The cut write may have been the first vote of one, but others are no Raft groups and would
+    /// never end their doubt. So it applies only once a group has a supervisor.
+    unvoted: BTreeSet<GroupId>,
     /// The first group that has stopped waiting for absent peers, and those peers.
     pub(crate) went_on: Option<(GroupId, Vec<u64>)>,
     pub(super) batch: Batch,
@@ -60,9 +57,19 @@ pub(crate) struct StoreCore {
 
 impl StoreCore {
     /// The doubt applies to `groups`.
-    pub(crate) fn new(registry: Registry, doubt: Option<Doubt>, groups: BTreeSet<GroupId>) -> Self {
+    pub(crate) fn new(
+        registry: Registry,
+        doubt: Option<Hold>,
+        groups: BTreeSet<GroupId>,
+        unvoted: BTreeSet<GroupId>,
+    ) -> Self {
         let version = Version { boot: registry.own.open(), number: 0 };
-        Self { version, registry, doubt, unconfirmed: groups, ..Self::default() }
+        Self { version, registry, doubt, unconfirmed: groups, unvoted, ..Self::default() }
+    }
+
+    /// Reports that a group has got a supervisor.
+    pub(crate) fn add_group(&mut self, group: GroupId) {
+        self.unconfirmed.extend(self.unvoted.take(&group));
     }
 
     pub(super) fn boot(&self) -> u64 {
@@ -80,8 +87,9 @@ impl StoreCore {
     pub(super) fn begin_round(&mut self) {
         self.round += 1;
         self.registry.begin_round();
-        self.links.retain(|_, link| link.begin_round() < IDLE_LINK_ROUNDS);
-        if self.round.is_multiple_of(IDLE_LINK_ROUNDS) {
+        let idle_rounds = capacity("rounds of an idle link", 8..=IDLE_LINK_ROUNDS) as u32;
+        self.links.retain(|_, link| link.begin_round() < idle_rounds);
+        if self.round.is_multiple_of(idle_rounds) {
             let gone = self.notices.values().filter(|(_, notice)| *notice == Notice::GONE);
             self.forgotten_at = gone.map(|(number, _)| *number).fold(self.forgotten_at, u64::max);
             self.notices.retain(|_, (_, notice)| *notice != Notice::GONE);
@@ -120,17 +128,18 @@ impl StoreCore {
     }
 
     pub(crate) fn bulletin(&self, since: Version) -> Bulletin {
+        let most = capacity("notices", 1..=MAX_NOTICES);
         let is_known = since.boot == self.boot() && since.number <= self.version.number;
         // A peer that has missed the end of a group starts again, unless that would take it several rounds.
-        let has_gap = since.number < self.forgotten_at && self.notices.len() <= MAX_NOTICES;
+        let has_gap = since.number < self.forgotten_at && self.notices.len() <= most;
         let after = if is_known && !has_gap { since.number } else { 0 };
         let mut changed = Vec::new();
         if after < self.version.number {
             changed.extend(self.notices.iter().filter(|(_, (number, _))| *number > after));
         }
         changed.sort_unstable_by_key(|(_, (number, _))| *number);
-        let number = changed.get(MAX_NOTICES).map_or(self.version.number, |(_, (next, _))| next - 1);
-        changed.truncate(MAX_NOTICES);
+        let number = changed.get(most).map_or(self.version.number, |(_, (next, _))| next - 1);
+        changed.truncate(most);
         let notices = changed.iter().map(|(group, (_, notice))| (group.0, notice.commit, notice.digest));
         Bulletin { after, upto: Version { number, ..self.version }, notices: notices.collect() }
     }
@@ -144,7 +153,7 @@ impl StoreCore {
         is_due
     }
 
-    pub(super) fn doubt(&self, group: GroupId) -> Option<Doubt> {
+    pub(crate) fn doubt(&self, group: GroupId) -> Option<Hold> {
         self.doubt.filter(|_| self.unconfirmed.contains(&group))
     }
 

@@ -1,4 +1,4 @@
-//! Decides when a node that may have lost its last write can take part in Raft again. `SeawallRepair.tla` models the rules.
+//! The proof with which a node that may have lost its last write passes the gate. `SeawallRepair.tla` models the rules.
 //!
 //! Above the durable watermark, recovery cannot distinguish a torn write from an acknowledged one that was damaged later. Whoever
 //! received that acknowledgement has the entry. So the node takes the log of each peer that is more up to date than its own, as it
@@ -10,17 +10,18 @@
 use std::collections::BTreeSet;
 
 use super::contacts::Contact;
+use super::gate::Proof;
 use super::repair::{Trouble, wait};
 use super::review::Answer;
-use super::{DEFAULT_TAIL_SECONDS, Doubt, Facts, GroupCore, Obstacle, Remedy, Step, StoreCore};
+use super::waits::Wait;
+use super::{Facts, GroupCore, Hold, Obstacle, Remedy, Step, StoreCore, Task};
+use crate::failpoints::capacity;
 use crate::replica::configuration::Configuration;
 use crate::replica::history::FIRST_ENTRY;
 use crate::replica::summary::{Role, Summary};
 
-/// Without a cut, a peer that answers but cannot supply its log yet is waited for this long.
-const CRASH_SECONDS: u32 = 5;
 /// A leader gets this long to bring a node up to a corrupt peer's commit index.
-const LAG_SECONDS: u32 = 10;
+const LAG_SECONDS: usize = 10;
 /// After an attempt that has failed, Raft runs for this long before the next.
 const LAG_RETRY_SECONDS: u32 = 60;
 
@@ -39,6 +40,12 @@ pub(super) enum Lag {
     Adopting,
 }
 
+impl Lag {
+    pub(super) fn hold(self) -> Option<Hold> {
+        matches!(self, Self::Adopting).then_some(Hold::Behind)
+    }
+}
+
 pub(super) fn is_corrupt(peer: &Summary) -> bool {
     peer.extension.as_ref().is_some_and(|extension| extension.is_corrupt)
 }
@@ -53,34 +60,11 @@ pub(super) fn needs_help(peer: &Summary) -> bool {
     peer.role == Role::Stopped && is_corrupt(peer) && !has_old_log(peer)
 }
 
-#[derive(Default)]
-pub(super) struct Comparison {
-    /// The peers whose logs had nothing that this one lacks.
-    finished: BTreeSet<u64>,
-    highest_term: u64,
-    /// The second in which the wait began, or the log last grew, and the last index then.
-    since: Option<(u32, u64)>,
-    /// The term that the node must store before it starts.
-    next_term: Option<u64>,
-}
-
-impl Comparison {
-    pub(super) fn finish(&mut self, peer: u64) {
-        self.finished.insert(peer);
-    }
-
-    /// For how many seconds the log has not changed.
-    fn waited(&mut self, now: u32, facts: &Facts) -> u32 {
-        self.since.take_if(|(_, last)| *last != facts.last.index);
-        now - self.since.get_or_insert((now, facts.last.index)).0
-    }
-}
-
 /// What to take from a peer, unless its log is known to be no more up to date than this one.
 pub(super) fn adoption(answer: &Answer, facts: &Facts, wants_commit: bool) -> Option<Remedy> {
     let peer = answer.node;
     let Some(summary) = &answer.summary else {
-        return Some(Remedy::AdoptLog { peer, last: u64::MAX, is_newer: false });
+        return Some(Remedy::Ask(peer, Task::AdoptLog { last: u64::MAX, is_newer: false }));
     };
     let own = facts.last;
     let theirs = summary.extension.as_ref().map(|extension| extension.retained.unwrap_or(extension.last));
@@ -96,7 +80,7 @@ pub(super) fn adoption(answer: &Answer, facts: &Facts, wants_commit: bool) -> Op
         Some(Remedy::FetchSnapshot { peer, min_index: summary.purged })
     } else {
         let is_newer = theirs.is_some_and(|theirs| theirs.term > own.term);
-        Some(Remedy::AdoptLog { peer, last, is_newer })
+        Some(Remedy::Ask(peer, Task::AdoptLog { last, is_newer }))
     }
 }
 
@@ -112,7 +96,7 @@ impl GroupCore {
     /// Whether the group must not vote before it has heard the voters. An application that waits without limit also does that
     /// for a write that may have been destroyed without a trace.
     pub(crate) fn must_await_voters(&self, store: &StoreCore) -> bool {
-        store.doubt(self.group).is_some_and(|doubt| doubt == Doubt::Cut || self.tail_seconds == u32::MAX)
+        store.doubt(self.group).is_some_and(|doubt| doubt == Hold::Cut || self.peer_wait == u32::MAX)
     }
 
     pub(super) fn note_lag(&mut self, peer: &Summary) {
@@ -122,7 +106,7 @@ impl GroupCore {
         let due = match self.lag {
             Lag::Adopting => return,
             Lag::Noted { own_commit, due, .. } if own_commit == self.commit => due,
-            _ => self.seconds + LAG_SECONDS,
+            _ => self.seconds + capacity("wait for a leader", 2..=LAG_SECONDS) as u32,
         };
         self.lag =
             Lag::Noted { own_commit: self.commit, peer_purged: peer.purged, due, asked_at: self.seconds };
@@ -142,16 +126,14 @@ impl GroupCore {
         {
             self.lag = Lag::Adopting;
         }
-        matches!(self.lag, Lag::Adopting)
+        self.lag.hold().is_some()
     }
 
     /// An application that keeps its Raft restarts the process to help a peer, which forgets the peer's request. So its start
     /// does whatever a corrupt peer could ask for, unless there is a leader. A higher term and a longer log are always safe.
-    pub(super) fn anticipate_requests(&mut self, trouble: &Trouble, facts: &Facts) {
-        if trouble.has_leader() {
-            return;
-        }
-        for peer in trouble.summaries().filter(|peer| needs_help(peer)) {
+    pub(super) fn anticipate_requests(&mut self, trouble: &Trouble, facts: &Facts) -> Option<Step> {
+        let is_due = self.keeps_raft && !trouble.has_leader();
+        for peer in trouble.summaries().filter(|peer| is_due && needs_help(peer)) {
             if let Some(extension) = peer.extension.as_ref().filter(|_| peer.last > peer.commit) {
                 self.fence = self.fence.max(extension.last.term.saturating_add(1));
             }
@@ -159,63 +141,64 @@ impl GroupCore {
                 self.lag = Lag::Adopting;
             }
         }
+        (self.fence > facts.term).then(|| trouble.require(Remedy::RaiseTerm(self.fence)))
     }
 
-    /// Returns `None` once Raft may start.
-    pub(super) fn compare_tail(
+    /// The proof of a group that has forgotten at most its last write, or its next step.
+    pub(super) fn prove_tail(
         &mut self,
+        hold: Hold,
         trouble: &mut Trouble,
         store: &mut StoreCore,
         facts: &Facts,
-    ) -> Option<Step> {
-        let is_lagging = matches!(self.lag, Lag::Adopting);
-        if store.doubt(self.group).is_none() && !is_lagging {
-            return None;
+    ) -> Result<Proof, Step> {
+        // The wait begins again for as long as the log grows.
+        if std::mem::replace(&mut trouble.attempt.last, facts.last.index) != facts.last.index {
+            self.waits.logs = None;
         }
-        let awaits_voters = self.must_await_voters(store);
-        let pending = trouble.peers().filter(|peer| !trouble.comparison.finished.contains(&peer.node));
+        let pending = trouble.peers().filter(|peer| !trouble.attempt.finished.contains(&peer.node));
         let mut remedies = Vec::new();
-        for (peer, remedy) in pending.map(|it| (it.node, adoption(it, facts, is_lagging))).collect::<Vec<_>>()
-        {
-            match remedy {
-                None => trouble.comparison.finish(peer),
-                Some(remedy) => remedies.push(remedy),
+        let mut absent = Vec::new();
+        let mut finished = Vec::new();
+        for answer in pending {
+            let suspect = answer.admitted().filter(|peer| !trouble.own.may_take_log_of(peer));
+            match adoption(answer, facts, self.lag.hold().is_some()) {
+                // A stale peer counts like one that has lost its disk.
+                Some(_) if suspect.is_some_and(|peer| peer.is_recovering) => finished.push(answer.node),
+                Some(remedy) => {
+                    absent.push(answer.node);
+                    remedies.extend(suspect.is_none().then_some(remedy));
+                }
+                None => finished.push(answer.node),
             }
         }
+        trouble.attempt.finished.extend(finished);
         remedies.sort_by_key(|remedy| matches!(remedy, Remedy::FetchSnapshot { .. }));
-        if let Some(step) = trouble.untried(remedies.iter().copied()) {
-            return Some(step);
+        if let Some(step) = trouble.untried(remedies) {
+            return Err(step);
         }
-        if let Some(peer) =
-            sole_witness_of_commit(trouble, facts).filter(|_| store.doubt(self.group).is_some())
-        {
-            return Some(wait(Obstacle::CutWrite { absent: vec![peer] }));
+        if let Some(peer) = sole_witness_of_commit(trouble, facts).filter(|_| hold != Hold::Behind) {
+            Err(wait(Obstacle::CutWrite { absent: vec![peer] }))
+        } else if self.must_await_voters(store) {
+            self.await_voters(trouble, store, facts).map_err(wait)
+        } else if !absent.is_empty() && self.awaits(Wait::Transfer, store) {
+            Err(wait(Obstacle::CutWrite { absent }))
+        } else if !absent.is_empty() && hold == Hold::Crash {
+            // This node may have acknowledged the entries that it could not take. Their leader must not go on from there.
+            let term = trouble.summaries().map(|peer| peer.term).fold(facts.term, u64::max);
+            Ok(Proof::Logs { next_term: term.saturating_add(1) })
+        } else {
+            Ok(Proof::Logs { next_term: 0 })
         }
-        if !awaits_voters
-            && !remedies.is_empty()
-            && trouble.comparison.waited(self.seconds, facts) < CRASH_SECONDS
-        {
-            let absent =
-                trouble.peers().map(|peer| peer.node).filter(|it| !trouble.comparison.finished.contains(it));
-            return Some(wait(Obstacle::CutWrite { absent: absent.collect() }));
-        }
-        if awaits_voters {
-            if trouble.comparison.next_term.is_none()
-                && let Err(obstacle) = self.await_voters(trouble, store, facts)
-            {
-                return Some(wait(obstacle));
-            }
-            if let Some(term) = trouble.comparison.next_term.filter(|term| *term > facts.term) {
-                return Some(trouble.require(Remedy::RaiseTerm(term)));
-            }
-        }
+    }
+
+    pub(super) fn end_comparison(&mut self, store: &mut StoreCore, facts: &Facts) {
         store.confirm_tail(self.group);
-        trouble.comparison = Comparison::default();
-        if is_lagging {
+        self.waits.logs = None;
+        if self.lag.hold().is_some() {
             let due = self.seconds + LAG_RETRY_SECONDS;
             self.lag = Lag::Noted { own_commit: facts.commit, peer_purged: 0, due, asked_at: self.seconds };
         }
-        None
     }
 
     pub(super) fn is_sole_voter(&self) -> bool {
@@ -246,15 +229,15 @@ impl GroupCore {
 
     /// Chooses the next term once the log has been compared with all voters', or the wait is over.
     fn await_voters(
-        &self,
+        &mut self,
         trouble: &mut Trouble,
         store: &mut StoreCore,
         facts: &Facts,
-    ) -> Result<(), Obstacle> {
+    ) -> Result<Proof, Obstacle> {
         let stored = trouble.configurations.as_ref().ok_or(Obstacle::Failed)?;
-        let finished = &trouble.comparison.finished;
+        let finished = &trouble.attempt.finished;
         let terms = trouble.summaries().map(|peer| peer.term);
-        let term = terms.fold(trouble.comparison.highest_term.max(facts.term), u64::max);
+        let term = terms.fold(trouble.attempt.highest_term.max(facts.term), u64::max);
         let has_leaders_log = trouble
             .summaries()
             .any(|it| it.role == Role::Leader && it.term == term && finished.contains(&it.node));
@@ -267,28 +250,24 @@ impl GroupCore {
         // Such a peer may have the only other copy. If this node went on, it would answer that it lacks the entry.
         let awaits_repair = trouble.summaries().any(|peer| is_corrupt(peer) && absent.contains(&peer.node));
         let knows_no_member = facts.purged > 0 && self.contacts.is_empty() && !self.is_listed;
-        let comparison = &mut trouble.comparison;
-        comparison.highest_term = term;
+        trouble.attempt.highest_term = term;
         if awaits_repair {
-            comparison.since = None;
+            self.waits.logs = None;
         }
         let is_incomplete = knows_no_member || !absent.is_empty();
-        // A seed that is not a member may not exist.
         let awaits_only_seeds = self.is_sole_voter() && absent.iter().all(|node| !members.contains(node));
-        let limit =
-            if awaits_only_seeds { self.tail_seconds.min(DEFAULT_TAIL_SECONDS) } else { self.tail_seconds };
-        if awaits_repair || (is_incomplete && comparison.waited(self.seconds, facts) < limit) {
+        let pause = if awaits_only_seeds { Wait::Seeds } else { Wait::Voters };
+        if awaits_repair || (is_incomplete && self.awaits(pause, store)) {
             return Err(Obstacle::CutWrite { absent });
         }
         // The cut write may have been a vote in an open election, and an absent leader may remember a longer log.
         let may_stay = facts.last.term == term && (!is_incomplete || has_leaders_log);
-        comparison.next_term = Some(term.saturating_add(u64::from(!may_stay)));
         // A replacement may have lost the other copy. It cannot be waited for, because it needs a leader to catch up.
         let replaced = trouble.summaries().filter(|peer| peer.is_recovering && !has_leaders_log);
         let unknown: BTreeSet<_> = replaced.map(|peer| peer.node).chain(absent).collect();
         if is_incomplete || !unknown.is_empty() {
             store.went_on.get_or_insert((self.group, Vec::from_iter(unknown)));
         }
-        Ok(())
+        Ok(Proof::Logs { next_term: term.saturating_add(u64::from(!may_stay)) })
     }
 }

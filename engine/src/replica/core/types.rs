@@ -3,6 +3,7 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 
+use super::Hold;
 use crate::replica::extension::EntryId;
 use crate::replica::history::FIRST_ENTRY;
 use crate::replica::summary::Role;
@@ -50,20 +51,31 @@ pub(crate) struct Facts {
     pub purged: u64,
     pub last: EntryId,
     pub history: Option<u64>,
-    pub is_recovering: bool,
+    /// Why it may not vote.
+    pub hold: Option<Hold>,
     /// A recovering group has uncommitted entries outside its log.
     pub retains_entries: bool,
     /// What the group has recorded, and the store's generation when that was read.
     pub generation: Generation,
     pub store_generation: u64,
-    /// It is not recovering, but may have forgotten votes or entries.
-    pub is_stale: bool,
     pub damage: Option<Damage>,
 }
 
 impl Facts {
+    pub(crate) fn is_recovering(&self) -> bool {
+        self.hold == Some(Hold::Recovering)
+    }
+
+    pub(crate) fn is_retracted(&self) -> bool {
+        matches!(self.hold, Some(Hold::Retracted { .. }))
+    }
+
+    pub(crate) fn is_stale(&self) -> bool {
+        self.hold == Some(Hold::Stale) || self.is_retracted()
+    }
+
     pub(crate) fn must_catch_up(&self) -> bool {
-        self.is_recovering || self.is_stale
+        self.is_recovering() || self.is_stale()
     }
 
     /// Whether it has no entry that a leader wrote.
@@ -122,37 +134,55 @@ pub enum Step {
     Done(Directive),
 }
 
-/// An operation on the store. Those up to `CopyChunks`, and `ReplaceEntries`, may also be asked for while Raft runs.
+/// An operation on the store. While Raft runs, only those that read the log or replace corrupt bytes are asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remedy {
     /// Read what a start of Raft would, so that corruption is found, and report the configurations in it.
     ReadLog,
     /// Use what the store itself has, and report the index of the durable snapshot.
     RepairLocally,
-    /// Fetch copies of the corrupt entries. Those that are `shared` are kept for `StoreCopies`, and others are stored.
-    CopyEntries { peer: u64, is_shared: bool },
-    /// Store the copies that all groups have fetched, with one rewrite of each segment.
-    StoreCopies,
-    /// Fetch and store copies of the corrupt chunks of the snapshot.
-    CopyChunks { peer: u64 },
     /// Store this term, unless the stored one is as high.
     RaiseTerm(u64),
     /// Raise the term, and then truncate the log from this index.
     Discard { from: u64, term: u64 },
     /// Install the peer's snapshot if it reaches the index, and otherwise ask the peer to save one.
     FetchSnapshot { peer: u64, min_index: u64 },
-    /// Store the peer's copies of the corrupt entries, although they encode to other bytes than the stored ones did.
-    ReplaceEntries { peer: u64 },
     /// Do without the snapshot, if a whole log or a durable state machine then replaces corrupt data.
     DropSnapshot,
     /// Fetch a replacement's committed entries, and have its token proposed if the peer leads.
     CatchUp { peer: u64 },
-    /// Copy the peer's log up to `last`. If it `is_newer`, it also replaces entries that conflict with it.
-    AdoptLog { peer: u64, last: u64, is_newer: bool },
-    /// Report if the peer has other contents in one of these entries, under the same id.
-    CompareEntries { peer: u64, first: u64, last: u64 },
     /// Have this leader commit a stale group's token, and report if it has.
     CommitToken { peer: u64 },
+    /// Pass this peer to `Supervised::perform`.
+    Ask(u64, Task),
+    /// Call `Supervised::record`.
+    Record(Change),
+}
+
+/// A remedy that needs only a peer's entries and chunks, and is the same for each Raft library.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Task {
+    /// Fetch copies of the corrupt entries. Those that are shared are kept for `StoreCopies`, and others are stored.
+    CopyEntries { is_shared: bool },
+    /// Fetch and store copies of the corrupt chunks of the snapshot.
+    CopyChunks,
+    /// Store the peer's copies of the corrupt entries, although they encode to other bytes than the stored ones did.
+    ReplaceEntries,
+    /// Copy the peer's log up to `last`. If it `is_newer`, it also replaces entries that conflict with it.
+    AdoptLog { last: u64, is_newer: bool },
+    /// Stop for good if one of these entries shows that the peer has another history.
+    CompareEntries { first: u64, last: u64 },
+}
+
+/// A remedy that needs neither a peer nor the Raft library.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// Store the copies that all groups have fetched, with one rewrite of each segment.
+    StoreCopies,
+    /// Record where a retracted log ends, now that Raft has stopped.
+    MarkRetractedEnd,
+    /// Record that a snapshot has replaced a retracted log.
+    EndRetraction,
     /// Turn a recovering group into a stale one, which can store terms and uncommitted entries.
     MakeStale,
     /// Record that the group may vote in this generation of the store.

@@ -24,7 +24,7 @@ pub(crate) enum Testimony {
     Unverified {
         shows_fork: bool,
     },
-    /// The store has just become stale.
+    /// The store is stale, and this peer is a witness of that.
     Stale,
     /// The group has another history than the peer because this store is an old copy, or a new one in the place of another.
     Forked,
@@ -50,23 +50,31 @@ impl StoreCore {
         let Some(mark) = recollection.and_then(|it| it.mark) else { return Testimony::NoObjection };
         let registry = &self.registry;
         let conflicts = own.conflicts_with(peer);
+        let shows_fork = conflicts && self.has_caused_fork(own, peer, &mark);
         // A cluster with another history may call this address by mistake, and its member had another store.
         let is_about_this_node =
-            !conflicts || mark.store == registry.own.store || own.has_diverged_from(peer);
+            !conflicts || shows_fork || mark.store == registry.own.store || own.has_diverged_from(peer);
         let is_stale = is_about_this_node && registry.is_accused_by(peer.node, &mark);
-        let shows_fork = conflicts && self.has_caused_fork(own, peer, &mark);
-        if !is_stale && !shows_fork {
-            return Testimony::NoObjection;
-        }
         // Copies of all volumes were started at other addresses. They have seen later states of each other, but nobody calls them.
-        if origin == Origin::Request && !registry.recognizes(peer.node, &greeting.mark) {
+        let is_believed = origin == Origin::Reply || registry.recognizes(peer.node, &greeting.mark);
+        if !is_stale && !shows_fork {
+            let is_witness = is_believed && own.is_barred() && self.has_seen_later_state(peer, &mark);
+            return if is_witness { Testimony::Stale } else { Testimony::NoObjection };
+        } else if !is_believed {
             self.registry.await_verification(peer.node);
             return Testimony::Unverified { shows_fork };
         }
         if is_stale {
-            self.registry.convict(peer.node, &mark);
+            self.registry.convict(peer.node, &mark, shows_fork);
         }
         if shows_fork { Testimony::Forked } else { Testimony::Stale }
+    }
+
+    /// This ignores the generation, which another group may have raised when it heard this witness.
+    fn has_seen_later_state(&self, peer: &Summary, mark: &Mark) -> bool {
+        let generation = self.registry.generation().max(mark.generation);
+        mark.store == self.registry.own.store
+            && self.registry.is_accused_by(peer.node, &Mark { generation, ..*mark })
     }
 
     /// Whether the mark of a peer with another history shows that this node has lost what the peer continues.
@@ -74,21 +82,50 @@ impl StoreCore {
         let registry = &self.registry;
         let is_accused = |mark| registry.is_accused_by(peer.node, mark);
         match (mark.store == registry.own.store, own.has_diverged_from(peer)) {
-            // Another group may have heard this witness first, and raised the generation.
-            (true, true) => {
-                is_accused(&Mark { generation: registry.generation().max(mark.generation), ..*mark })
-            }
+            (true, true) => self.has_seen_later_state(peer, mark),
             (true, false) => is_accused(mark),
             // A replacement has acknowledged nothing. It may be the peer that has left the others' history.
             (false, true) => !own.is_recovering && is_accused(mark),
             // The first members of a cluster have lost their volumes, and have begun again. A member that was added later calls.
             (false, false) => {
-                own.founded_at.is_none()
-                    && !own.is_recovering
-                    && !registry.remembers(peer.node)
-                    && !registry.has_past()
-                    && is_accused(mark)
+                let is_first = !own.is_recovering && !registry.remembers(peer.node) && !registry.has_past();
+                // Another group may have heard this witness first, and made the store stale.
+                let is_known =
+                    registry.stores.lost_store == Some(mark.store) && (own.is_barred() || !own.is_recovering);
+                own.founded_at.is_none() && ((is_first && is_accused(mark)) || is_known)
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::Role;
+    use crate::replica::extension::Extension;
+    use crate::replica::greeting::{Greeting, Recollection};
+    use crate::replica::summary::tests::node;
+
+    #[test]
+    fn each_group_of_a_store_that_has_begun_again_yields_to_the_witness() {
+        let mark = Some(Mark { store: 7, ..Mark::default() });
+        let recollection = Some(Recollection { node: 1, mark, ..Recollection::default() });
+        let greeting = Some(Greeting { recollection, ..Greeting::default() });
+        let witness = Summary {
+            history: Some(1),
+            extension: Some(Extension { greeting, ..Extension::default() }.into()),
+            ..node(4, Role::Follower, &[(2, 9, 1)])
+        };
+        let mut store = StoreCore::default();
+        for is_stale in [false, true] {
+            let own = Summary {
+                history: Some(2),
+                is_recovering: is_stale,
+                extension: Some(Extension { is_barred: is_stale, ..Extension::default() }.into()),
+                ..node(1, Role::Follower, &[(2, 5, 1)])
+            };
+            assert_eq!(store.hear(&own, &witness, Origin::Reply), Testimony::Forked);
+            assert_eq!(store.registry.generation(), 1);
         }
     }
 }

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use super::{Envelope, Supervised};
 use crate::replica::core::{Admission, Answer, Facts, Origin, Registry, Testimony};
-use crate::replica::divergence::Agreement;
 use crate::replica::extension::{Extension, Possession, Question};
 use crate::replica::greeting::{Greeting, GroupList};
 use crate::replica::{Role, Summary};
@@ -38,7 +37,7 @@ impl Supervised {
             replica: Some(self.replica_id()),
             sightings: self.sightings().iter().map(|it| (it.node, it.replica)).collect(),
             last: self.with_leader(facts.last),
-            retained: facts.is_recovering.then(|| self.retained_id()).flatten(),
+            retained: facts.is_recovering().then(|| self.retained_id()).flatten(),
             purged: self.purged_id(),
             is_corrupt: facts.damage.is_some(),
             first_corrupt: facts
@@ -55,14 +54,14 @@ impl Supervised {
             extension.had_earlier_replica = (core.had_earlier_replica || was_listed) && facts.must_catch_up();
             let registry = &mut store.registry;
             registry.own.position = registry.own.position.max(position);
-            extension.is_barred = facts.is_stale || facts.store_generation != registry.generation();
-            extension.greeting = Some(registry.greeting(!facts.is_recovering && !extension.is_barred, to));
-            if facts.is_recovering && facts.is_empty() {
+            extension.is_barred = facts.is_stale() || facts.store_generation != registry.generation();
+            extension.greeting = Some(registry.greeting(!facts.is_recovering() && !extension.is_barred, to));
+            if facts.is_recovering() && facts.is_empty() {
                 extension.first_members = core.first_members();
             }
             Summary { role: core.role(&facts), commit: facts.commit, ..core.outline(store) }
         });
-        let is_recovering = facts.is_recovering || extension.is_barred;
+        let is_recovering = facts.is_recovering() || extension.is_barred;
         extend(&facts, &mut extension);
         let summary = self.replica.complete(outline).map_err(io::Error::other)?;
         if summary.founded_at == Some(summary.last) && !is_recovering {
@@ -70,7 +69,12 @@ impl Supervised {
             extension.unmet =
                 summary.members.voters.iter().copied().filter(|it| !registry.remembers(*it)).collect();
         }
-        Ok(Summary { is_recovering, extension: Some(Box::new(extension)), ..summary })
+        let summary = Summary { is_recovering, extension: Some(Box::new(extension)), ..summary };
+        Ok(if facts.is_retracted() {
+            summary.without_log(self.replica.recorded_terms().runs)
+        } else {
+            summary
+        })
     }
 
     /// The summary for a probe of this node.
@@ -140,11 +144,35 @@ impl Supervised {
         is_admitted
     }
 
-    /// Checks what a peer remembers of this store, and updates `own` if that explains why the peer has forgotten its last term.
+    /// Checks what a peer remembers of this store, and updates `own` if that has made it stale or has retracted its log.
     fn hear(&self, own: &mut Summary, peer: &Summary, origin: Origin) -> Testimony {
-        let testimony = lock(&self.store.core).hear(own, peer, origin);
-        own.is_recovering |= testimony == Testimony::Stale && own.compare(peer) == Agreement::Unknown;
+        let mut testimony = lock(&self.store.core).hear(own, peer, origin);
+        // A sole voter needs no message to commit, and Raft is stopped only by the next step.
+        let may_commit = testimony == Testimony::Stale && !own.is_recovering && own.is_quorum([self.node]);
+        if testimony == Testimony::Stale {
+            self.refresh(own);
+            // Two old copies may have held so many elections that they have forgotten the term in which their witness is.
+            if own.is_barred() && !own.conflicts_with(peer) && !self.has_same_history(own, peer) {
+                testimony = Testimony::Forked;
+            }
+        }
+        if may_commit || testimony == Testimony::Forked {
+            self.replica.engine.gate.close(self.replica.log, self.incarnation);
+        }
+        // Another peer, or another group, may have heard the witness.
+        let is_member = origin == Origin::Reply && peer.members.contains(self.node) && !peer.yields();
+        let may_retract = testimony == Testimony::Forked || (is_member && own.role == Role::Stopped);
+        if may_retract && own.conflicts_with(peer) && self.retract(own, peer) {
+            self.refresh(own);
+            return Testimony::Stale;
+        }
         testimony
+    }
+
+    fn refresh(&self, own: &mut Summary) {
+        if let Ok(summary) = self.summary() {
+            *own = summary;
+        }
     }
 
     /// Returns whether the greeting has a recollection of this node, which has now been checked.
@@ -184,6 +212,22 @@ impl Supervised {
     pub fn on_failure(&self, node: u64, name: &dyn Debug, cause: &dyn Display) {
         self.with(|core, store| core.on_failure(store, node));
         self.log_failure(node, name, cause);
+    }
+
+    /// Reports that a peer has answered that it lacks the supervisors' RPC.
+    pub fn on_missing_rpc(&self, node: u64) {
+        self.with(|core, _| core.on_missing_rpc(node));
+    }
+
+    /// Whether Raft must not call this peer without a new check: it is refused or barred, its last probe has failed, or this
+    /// store is not current.
+    pub fn doubts(&self, node: u64) -> bool {
+        self.with(|core, store| core.doubts(store, node))
+    }
+
+    /// The peers of an earlier release, and those without a supervisor.
+    pub fn unprotected_peers(&self) -> Vec<u64> {
+        lock(&self.state).core.unprotected_peers()
     }
 
     /// Reports that a probe was not sent, because the group has no address for the node.
@@ -251,7 +295,8 @@ impl Supervised {
             self.log_refusal(&peer.node, &own, peer);
         }
         let asked = peer.extension.as_deref();
-        let question = asked.and_then(|asked| asked.question).filter(|_| is_admitted);
+        // An accused store may be an old copy, which lacks entries that this node has acknowledged.
+        let question = asked.and_then(|asked| asked.question).filter(|_| admission == Admission::Admitted);
         let possession = question.map(|question| self.possession(question).unwrap_or(Possession::Unknown));
         let summary = self.summary_with(Some(peer.node), |_, extension| {
             extension.bulletin =
@@ -294,7 +339,7 @@ impl Supervised {
     fn possession(&self, question: Question) -> Option<Possession> {
         let facts = self.current_facts().ok()?;
         let stored = self.entry_id(question.entry.index).ok()?;
-        let possession = self.with(|core, store| core.possession(store, &facts, question, stored));
+        let possession = lock(&self.state).core.possession(&facts, question, stored);
         // The term is a promise, which must survive a crash.
         if possession == Possession::Lack {
             self.replica.engine.sync_submitted().ok()?;

@@ -7,9 +7,9 @@ use seawall_format::types::{Index, LeaderTag, LogId};
 use super::stores::Unrecorded;
 use super::{State, Supervised};
 use crate::replica::Fault;
-use crate::replica::core::{Damage, Facts};
+use crate::replica::core::{Damage, Facts, Hold};
 use crate::replica::extension::EntryId;
-use crate::replica::history::{DIVERGED, FIRST_ENTRY};
+use crate::replica::history::{DIVERGED, FIRST_ENTRY, History};
 use crate::state::generation::Generation;
 use crate::sync::lock;
 use crate::types::error::{Error, Result};
@@ -38,6 +38,9 @@ impl Supervised {
         if vitals.is_poisoned || replica.history.in_memory().or(vitals.history) == Some(DIVERGED) {
             self.check()?;
         }
+        let retracted_to = (vitals.history == Some(DIVERGED))
+            .then(|| History::retracted_to(&replica.engine, replica.log))
+            .flatten();
         let commit = state.core.raise_commit(vitals.commit.max(vitals.purged)).min(vitals.last.index.0);
         if commit != state.cache.commit
             && let Ok(term) = replica.engine.term(replica.log, Index(commit))
@@ -46,7 +49,10 @@ impl Supervised {
         }
         let last = EntryId { index: vitals.last.index.0, term: vitals.last.term.0, leader: 0 };
         let generation = Generation::decode(vitals.generation.as_deref());
-        let store_generation = lock(&self.store.core).registry.generation();
+        let store = lock(&self.store.core);
+        let store_generation = store.registry.generation();
+        let doubt = store.doubt(replica.log);
+        drop(store);
         // The peer's report may have arrived while the group was being accepted as new.
         if state.core.had_earlier_replica && last.index < FIRST_ENTRY.0 && !vitals.is_recovering {
             state.unrecorded = Some(Unrecorded::Forgotten);
@@ -57,11 +63,17 @@ impl Supervised {
             Some(Unrecorded::Declared | Unrecorded::CatchingUp) => generation.is_stale,
             None => !generation.is_current(store_generation),
         };
-        state.core.current_in = (!is_stale).then_some(store_generation);
+        state.core.current_in = (!is_stale && retracted_to.is_none()).then_some(store_generation);
+        let hold = match retracted_to {
+            Some(last) => Some(Hold::Retracted { last: (last > 0).then_some(last) }),
+            None if is_stale => Some(Hold::Stale),
+            None if vitals.is_recovering => Some(Hold::Recovering),
+            None => doubt,
+        };
         Ok(Some(Facts {
             generation,
             store_generation,
-            is_stale,
+            hold,
             retains_entries: vitals.is_recovering && self.retained_id().is_some(),
             term: vitals.term,
             commit,
@@ -69,7 +81,6 @@ impl Supervised {
             purged: vitals.purged,
             last: if state.core.is_running() { last } else { self.with_leader(last) },
             history: vitals.history,
-            is_recovering: vitals.is_recovering,
             damage: (!vitals.lost.is_empty()).then(|| self.damage(vitals.lost, commit)),
         }))
     }

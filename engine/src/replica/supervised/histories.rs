@@ -6,13 +6,15 @@ use seawall_format::checksum::mix;
 use seawall_format::types::Index;
 
 use super::Supervised;
-use crate::replica::core::{Admission, Facts, Origin};
+use crate::replica::core::{Admission, Facts, Hold, Origin};
 use crate::replica::divergence::Agreement;
-use crate::replica::history::FIRST_ENTRY;
+use crate::replica::history::{DIVERGED, FIRST_ENTRY, History};
 use crate::replica::leaderships::{self, Leadership, UNCOMMITTED};
-use crate::replica::terms::{self, Run};
-use crate::replica::{Fault, Role, Summary};
+use crate::replica::terms::{self, Run, Terms};
+use crate::replica::{Fault, RawReplica, Role, Summary};
+use crate::state::generation::{GENERATION_KEY, Generation};
 use crate::sync::lock;
+use crate::types::error::Result;
 
 const UNKNOWN_HISTORY: &str = "the node that is behind has been away for too long to compare their histories. Keep its \
                                directory if it may have the only copy of some writes, and start it with an empty one";
@@ -30,13 +32,17 @@ impl Supervised {
         if all.len() > known.len() && !self.may_record_more() {
             all.drain(..all.len() - known.len());
         }
-        all == known || self.submit_record(leaderships::KEY, leaderships::encode(&all))
+        all == known
+            || self.replica.is_retracted()
+            || self.submit_record(leaderships::KEY, leaderships::encode(&all))
     }
 
     /// The recorded leaderships, after noting that the one which wrote the last committed entry has committed.
     pub(super) fn updated_leaderships(&self, facts: &Facts) -> Vec<Leadership> {
         let known = self.leaderships();
-        let mut pending = known.iter().filter(|it| !it.has_committed() && it.term == facts.commit_term);
+        let mut pending = known
+            .iter()
+            .filter(|it| !it.has_committed() && it.term == facts.commit_term && !facts.is_retracted());
         let with_index = |it: &Leadership| {
             Some(Leadership { index: self.first_committed_by(facts, it.term, it.leader)?, ..*it })
         };
@@ -63,19 +69,19 @@ impl Supervised {
 
     /// Records those of a log's committed runs that have ended in this one too. Returns whether the record is up to date.
     fn add_terms(&self, own: &Summary, runs: &[Run], forgotten_to: u64) -> bool {
-        let Some((history, (.., commit_term))) = own.history.zip(own.terms.first()) else { return false };
+        let Some((.., commit_term)) = own.terms.first() else { return false };
         let has_ended = |(_, last, term): &&Run| term < commit_term && *last < own.commit;
         let ended: Vec<_> = runs.iter().filter(has_ended).copied().collect();
         let known = self.replica.recorded_terms();
         let mut all = known.with(&ended, lock(&self.state).core.lowest_commit());
         all.forgotten_to = all.forgotten_to.max(forgotten_to.min(own.commit));
         let has_room = || all.runs.len() <= known.runs.len() || self.may_record_more();
-        all == known || (has_room() && self.submit_record(terms::KEY, all.encode(history)))
+        all == known || (has_room() && self.submit_record(terms::KEY, all.encode(own.history)))
     }
 
     /// Records where the previous term has ended, before a compaction can hide that.
     pub(super) fn record_terms(&self, facts: &Facts) {
-        if facts.history.is_some()
+        if !facts.is_retracted()
             && lock(&self.state).recorded_commit_term != facts.commit_term
             && let Ok(own) = self.replica.complete(Summary { commit: facts.commit, ..Summary::default() })
             && self.add_terms(&own, &own.terms, 0)
@@ -128,18 +134,16 @@ impl Supervised {
 
     /// Compares the histories. From a peer with the same one, it takes what that has recorded.
     pub(super) fn admit(&self, own: &Summary, peer: &Summary, origin: Origin) -> Admission {
-        match own.compare(peer) {
-            Agreement::Same => {}
-            Agreement::LeftToLog if !self.has_other_term_than(own, peer) => {}
-            Agreement::LeftToLog | Agreement::Different | Agreement::Unknown => return Admission::Refused,
+        if !self.has_same_history(own, peer) {
+            return Admission::Refused;
         }
         let may_be_foreign = self.may_be_foreign(own, peer, origin);
         if !may_be_foreign {
             self.check_for_earlier_replica(own, peer);
         }
-        if lock(&self.state).core.should_await_history(own, peer) {
+        if self.with(|core, store| core.should_await_history(store, own, peer)) {
             return Admission::Undecided;
-        } else if may_be_foreign {
+        } else if may_be_foreign || self.replica.is_retracted() {
             return Admission::Admitted;
         } else if self.replica.admit(own, peer).is_err() {
             return Admission::Refused;
@@ -149,15 +153,24 @@ impl Supervised {
         if own.history == peer.history {
             self.add_terms(own, &peer.terms, peer.forgotten_to().unwrap_or(0));
         }
-        // A node that is starting has not compared its last entries yet.
+        // A node that is starting or stale has not compared its last entries yet, and would skip that if it had the peer's record.
         let has_compared = |summary: &Summary| summary.role != Role::Stopped;
+        let is_catching_up = own.is_recovering && (!own.is_barred() || own.shares_end_with(peer));
         if has_compared(peer)
-            && (has_compared(own) || own.is_recovering)
+            && (has_compared(own) || is_catching_up)
             && own.leaderships() != peer.leaderships()
         {
             self.add_leaderships(peer.leaderships());
         }
         Admission::Admitted
+    }
+
+    pub(super) fn has_same_history(&self, own: &Summary, peer: &Summary) -> bool {
+        match own.compare(peer) {
+            Agreement::Same => true,
+            Agreement::LeftToLog => !self.has_other_term_than(own, peer),
+            Agreement::Different | Agreement::Unknown => false,
+        }
     }
 
     /// Whether this log is ahead, and has committed another term where the peer's committed entries end.
@@ -178,17 +191,46 @@ impl Supervised {
             && !(origin == Origin::Reply && peer.members.contains(self.node) && is_reached())
     }
 
-    /// Reports that a peer has other contents in this entry, which stops the group for good. Touches the disk.
-    pub fn on_other_entry(&self, peer: u64, index: u64) {
-        if let (Ok(own), Some(other)) = (self.summary(), self.summary_of(peer)) {
-            self.log_refusal(&peer, &own, &other);
+    /// Gives up the log for the peer's history, if the group is stale and has left that with nothing but blank entries. Returns
+    /// whether the log is retracted.
+    ///
+    /// A sole voter is reverted, and elects itself before the members that it has forgotten call. If it has taken no write, it may
+    /// catch up like any other old copy.
+    pub(super) fn retract(&self, own: &Summary, peer: &Summary) -> bool {
+        let RawReplica { engine, log, history, .. } = &*self.replica;
+        // The gate is closed or Raft is stopped, so no write can follow this check.
+        let Ok(facts) = self.current_facts() else { return false };
+        let Some(id) = peer.history.filter(|_| facts.hold == Some(Hold::Stale) && !peer.is_recovering) else {
+            return facts.is_retracted();
+        };
+        let in_log = self.replica.term_runs(Index(facts.purged.max(1)), Index(facts.last.index));
+        let runs = [in_log, self.replica.recorded_terms().runs].concat();
+        let mut ends = terms::since_last_write(&runs, (facts.last.index, facts.last.term));
+        if !ends.any(|end| own.shares_writes_with(peer, end)) {
+            return false;
         }
         tracing::warn!(
-            peer,
-            group = self.replica.log.0,
-            "the two nodes have different contents in entry {index}"
+            peer = peer.node,
+            group = log.0,
+            "this node has gone on without the peer, but has taken no write, so a peer's snapshot will replace its log"
         );
-        self.replica.mark_diverged();
+        lock(&self.store.core).registry.forget_marks();
+        let mut batch = History::batch(*log, &[DIVERGED, id, 0]);
+        batch.put_record(*log, GENERATION_KEY, Generation::new(facts.store_generation, true).encode());
+        // Without the peer's leaderships and terms, it would take the snapshot of a member that has followed it into the fork.
+        let terms = Terms { forgotten_to: 0, runs: peer.terms.clone() };
+        batch.put_record(*log, leaderships::KEY, leaderships::encode(peer.leaderships()));
+        batch.put_record(*log, terms::KEY, terms.encode(Some(id))).expect_incarnation(*log, self.incarnation);
+        history
+            .submit(engine, batch)
+            .inspect_err(|error| tracing::warn!(%error, "that could not be recorded"))
+            .is_ok()
+    }
+
+    pub(super) fn mark_retracted_end(&self) -> Result<()> {
+        let RawReplica { engine, log, history, .. } = &*self.replica;
+        let Some(id) = history.id(engine, *log).filter(|id| *id != DIVERGED) else { return Ok(()) };
+        History::store(engine, *log, &[DIVERGED, id, engine.group(*log)?.last.index.0.max(1)])
     }
 
     /// Stops the group for good, because a witness has shown that it has lost a part of its history. Touches the disk.

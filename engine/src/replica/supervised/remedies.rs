@@ -1,4 +1,4 @@
-//! The parts of the remedies that are the same for each Raft library.
+//! The remedies that need neither a peer nor the Raft library.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use seawall_format::types::{Entry, GroupId, Index};
 
-use super::{Configuration, Supervised};
-use crate::engine::Stopwatch;
-use crate::log::repair::Proof;
+use super::{Change, Configuration, Supervised};
+use crate::engine::{RawEngine, Stopwatch};
+use crate::replica::RawReplica;
 use crate::state::submit::WriteBatch;
 use crate::sync::{Mutex, lock};
 use crate::types::error::{Error, Result};
@@ -23,6 +23,49 @@ pub(super) struct SharedRepair {
     copies: Mutex<BTreeMap<(GroupId, Index), Entry>>,
     /// What the last local repair of the store has left. It is held during any repair of several groups.
     left: Mutex<BTreeSet<Lost>>,
+}
+
+impl SharedRepair {
+    /// The corrupt entries of a group of which no copy is waiting to be stored.
+    pub(super) fn wanted(&self, replica: &RawReplica) -> Vec<RangeInclusive<u64>> {
+        let lost = replica.lost_entries();
+        let copies = lock(&self.copies);
+        let wanted = |mut range: RangeInclusive<u64>| {
+            let last = *range.end();
+            Some(range.find(|index| !copies.contains_key(&(replica.log, Index(*index))))?..=last)
+        };
+        lost.into_iter().filter_map(wanted).collect()
+    }
+
+    /// Keeps a peer's copies until all groups have theirs, or there are too many.
+    pub(super) fn keep(&self, replica: &RawReplica, entries: Vec<Entry>) -> Result<()> {
+        let mut copies = lock(&self.copies);
+        copies.extend(entries.into_iter().map(|entry| ((replica.log, entry.id.index), entry)));
+        let is_full = copies.values().map(|entry| entry.data.len()).sum::<usize>() >= MAX_COPY_BYTES;
+        drop(copies);
+        if is_full { self.store(&replica.engine) } else { Ok(()) }
+    }
+
+    /// Stores the copies of all groups. A group whose copy is refused is left to repair itself.
+    fn store(&self, engine: &RawEngine) -> Result<()> {
+        let _excludes_other_repairs = lock(&self.left);
+        let mut copies = std::mem::take(&mut *lock(&self.copies));
+        copies.retain(|(group, index), entry| {
+            engine.entry_id(*group, *index).is_ok_and(|(id, _)| id == entry.id)
+        });
+        while !copies.is_empty() {
+            match engine.repair_all(&Vec::from_iter(copies.iter().map(|((group, _), entry)| (*group, entry))))
+            {
+                Err(
+                    Error::RepairMismatch { group: refused, .. } | Error::Conflict { group: refused, .. },
+                ) if copies.keys().any(|(group, _)| *group == refused) => {
+                    copies.retain(|(group, _), _| *group != refused);
+                }
+                repaired => return repaired.map(drop),
+            }
+        }
+        Ok(())
+    }
 }
 
 impl Supervised {
@@ -57,59 +100,15 @@ impl Supervised {
         if matches!(repaired, Err(Error::NoSpace { .. })) { Ok(()) } else { repaired }
     }
 
-    /// The corrupt entries of which no copy is waiting to be stored.
-    pub fn wanted_copies(&self) -> Vec<RangeInclusive<u64>> {
-        let lost = self.replica.lost();
-        let copies = lock(&self.store.repair.copies);
-        let wanted = |lost: &Lost| {
-            let Lost::Entries { group, from, to, .. } = *lost else { return None };
-            let first = (from.0..=to.0).find(|index| !copies.contains_key(&(group, Index(*index))))?;
-            Some(first..=to.0)
-        };
-        lost.iter().filter_map(wanted).collect()
-    }
-
-    /// Whether the log has an entry with the id of this copy.
-    pub fn is_copy(&self, copy: &Entry) -> bool {
-        let stored = self.replica.engine.entry_id(self.replica.log, copy.id.index);
-        stored.is_ok_and(|(id, leader)| id == copy.id && leader == copy.leader)
-    }
-
-    /// Keeps a peer's copies for [`Self::store_copies`]. May touch the disk.
-    pub fn keep_copies(&self, entries: impl IntoIterator<Item = Entry>) -> Result<()> {
-        let mut copies = lock(&self.store.repair.copies);
-        copies.extend(entries.into_iter().map(|entry| ((self.replica.log, entry.id.index), entry)));
-        let is_full = copies.values().map(|entry| entry.data.len()).sum::<usize>() >= MAX_COPY_BYTES;
-        drop(copies);
-        if is_full { self.store_copies() } else { Ok(()) }
-    }
-
-    /// Stores the copies of all groups. A group whose copy is refused is left to repair itself. Touches the disk.
-    pub fn store_copies(&self) -> Result<()> {
-        let engine = &self.replica.engine;
-        let _excludes_other_repairs = lock(&self.store.repair.left);
-        let mut copies = std::mem::take(&mut *lock(&self.store.repair.copies));
-        copies.retain(|(group, index), entry| {
-            engine.entry_id(*group, *index).is_ok_and(|(id, _)| id == entry.id)
-        });
-        while !copies.is_empty() {
-            match engine.repair_all(&Vec::from_iter(copies.iter().map(|((group, _), entry)| (*group, entry))))
-            {
-                Err(
-                    Error::RepairMismatch { group: refused, .. } | Error::Conflict { group: refused, .. },
-                ) if copies.keys().any(|(group, _)| *group == refused) => {
-                    copies.retain(|(group, _), _| *group != refused);
-                }
-                repaired => return repaired.map(drop),
-            }
+    /// Carries out `Remedy::Record`. Touches the disk.
+    pub fn record(&self, change: Change) -> Result<()> {
+        match change {
+            Change::StoreCopies => self.store.repair.store(&self.replica.engine),
+            Change::MarkRetractedEnd => self.mark_retracted_end(),
+            Change::EndRetraction => self.replica.history.resume(&self.replica.engine, self.replica.log),
+            Change::MakeStale => self.make_stale(),
+            Change::MakeCurrent { generation } => self.make_current(generation),
         }
-        Ok(())
-    }
-
-    /// Repairs entries with copies that only their ids identify. Touches the disk.
-    pub fn replace_entries(&self, copies: &[Entry]) -> Result<()> {
-        let copies: Vec<_> = copies.iter().map(|copy| (self.replica.log, copy)).collect();
-        self.replica.engine.repair_with(&copies, Proof::Id).map(drop)
     }
 
     /// Lets the group store votes and entries although it is corrupt. That is safe for Raft, which needs only the ids of the
@@ -131,6 +130,7 @@ impl Supervised {
     pub fn record_start(&self) -> Result<()> {
         let engine = &self.replica.engine;
         lock(&self.state).unattended = Some(Stopwatch::start());
+        self.log_unheard();
         let status = engine.group(self.replica.log)?;
         let commit = Index(lock(&self.state).core.raise_commit(0)).min(status.last.index);
         if commit > status.commit.max(status.purged.index) {

@@ -168,17 +168,17 @@ impl Supervised {
 
     /// Makes a new generation of the store outlast a restart. A recovering group is current once it has caught up.
     pub(super) fn record_generation(&self, facts: &Facts) {
-        let has_source = facts.is_recovering && lock(&self.state).core.has_heard_leader();
+        let has_source = facts.is_recovering() && lock(&self.state).core.has_heard_leader();
         // The guard file objects again at the next start, unless the operator has found it to be wrong.
         if self.replica.engine.does_guard_object() && !has_source {
             return;
         }
         let number = facts.store_generation;
-        let is_declared = !facts.is_stale && self.is_declared(facts.generation);
-        let wanted = Generation { number, is_stale: facts.is_stale, is_declared };
+        let is_declared = !facts.is_stale() && self.is_declared(facts.generation);
+        let wanted = Generation { number, is_stale: facts.is_stale(), is_declared };
         if facts.generation != wanted && self.submit_record(GENERATION_KEY, wanted.encode()) {
             // A replacement has generation 0 until it meets a peer that remembers the lost store.
-            if number > 0 || facts.is_stale {
+            if number > 0 || facts.is_stale() {
                 lock(&self.state).unrecorded.take_if(|it| *it != Unrecorded::Forgotten);
             }
             self.store.may_be_stale.store(true, Ordering::SeqCst);
@@ -200,8 +200,7 @@ impl Supervised {
         }
     }
 
-    /// Carries out `Remedy::MakeCurrent`. Touches the disk.
-    pub fn make_current(&self, generation: u64) -> Result<()> {
+    pub(super) fn make_current(&self, generation: u64) -> Result<()> {
         if is_stale(&self.replica.engine, self.replica.log) {
             tracing::info!(group = self.replica.log.0, "the store is current, and may vote");
         }
@@ -213,8 +212,7 @@ impl Supervised {
         Ok(())
     }
 
-    /// Carries out `Remedy::MakeStale`. Touches the disk.
-    pub fn make_stale(&self) -> Result<()> {
+    pub(super) fn make_stale(&self) -> Result<()> {
         let number = lock(&self.store.core).registry.generation();
         self.set_generation(Generation::new(number, true))?;
         self.store.may_be_stale.store(true, Ordering::SeqCst);
@@ -277,8 +275,13 @@ mod tests {
         let files = PeerFiles::read(&DynVfs::at(&dir), &owner).unwrap();
         let mark = Mark { store: 11, generation: 1, epoch: 3, timeline: 77, position: 90 };
         let predecessors = vec![Predecessor { store: 12, generation: 4, timelines: vec![[2, 66, 30]] }];
-        let stores =
-            KnownStores { epoch: 5, marks: [(2, mark)].into(), meetings: [(3, mark)].into(), predecessors };
+        let stores = KnownStores {
+            epoch: 5,
+            marks: [(2, mark)].into(),
+            meetings: [(3, mark)].into(),
+            predecessors,
+            lost_store: None,
+        };
         assert_eq!(decode::<KnownStores>(&files.stores), stores);
         let lists = [(2, GroupList::union(vec![1, 2, 7], [].iter()))].into();
         assert_eq!(decode::<KnownGroups>(&files.groups), KnownGroups { generation: 4, lists });

@@ -18,6 +18,7 @@ pub(super) struct Warnings {
     other_id: Once,
     full_state: Once,
     outgrown: Once,
+    unheard: Once,
     pub(super) unsaved_peers: Once,
 }
 
@@ -30,6 +31,7 @@ impl Default for Warnings {
             other_id: Once::new(),
             full_state: Once::new(),
             outgrown: Once::new(),
+            unheard: Once::new(),
             unsaved_peers: Once::new(),
         }
     }
@@ -57,6 +59,18 @@ impl Supervised {
                  listed nodes may begin a second cluster if they all lose their volumes"
             );
             self.warn(&self.store.warnings.outgrown, text);
+        }
+    }
+
+    pub(super) fn log_unheard(&self) {
+        let nodes = lock(&self.state).core.unheard();
+        if !nodes.is_empty() {
+            self.store.warnings.unheard.call_once(|| {
+                tracing::info!(
+                    group = self.replica.log.0,
+                    "starting without nodes {nodes:?}. If one of them has seen a later state of this store, this node stops when it returns"
+                );
+            });
         }
     }
 

@@ -73,6 +73,7 @@ impl WriteBatch {
 
     /// An empty batch with capacity for the given number of operations.
     #[must_use]
+    #[doc(hidden)]
     pub fn with_capacity(operations: usize) -> Self {
         Self { ops: SmallVec::with_capacity(operations), ..Self::default() }
     }
@@ -199,6 +200,7 @@ impl WriteBatch {
     /// # Panics
     /// Panics if `at > len`.
     #[must_use = "what was taken out is no longer part of the batch"]
+    #[doc(hidden)]
     pub fn split_off(&mut self, at: usize) -> Self {
         let later = Self::of(self.ops.drain(at..).collect(), self.weight);
         *self = Self::of(std::mem::take(&mut self.ops), self.weight);
@@ -212,6 +214,7 @@ impl WriteBatch {
     }
 
     /// Appends the operations of another batch.
+    #[doc(hidden)]
     pub fn join(&mut self, later: Self) -> &mut Self {
         self.weight.is_urgent |= later.weight.is_urgent;
         self.weight.is_divisible |= later.weight.is_divisible;

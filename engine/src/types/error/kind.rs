@@ -1,8 +1,10 @@
-//! The classification of errors by what the caller does next.
+//! The classification of errors by what the caller does next, and by the kinds of [`io::Error`].
+
+use std::io;
 
 use super::Error;
-use crate::snapshot::SnapshotFault;
 use crate::snapshot::wire::Refusal;
+use crate::snapshot::{SnapshotFault, not_retried};
 
 /// How a caller should react to an [`Error`]. Returned by [`Error::kind`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -100,5 +102,36 @@ impl Error {
             | Self::Blocked { .. }
             | Self::Snapshot { .. } => ErrorKind::Corruption,
         }
+    }
+}
+
+impl From<Error> for io::Error {
+    /// Wraps the error, which [`io::Error::get_ref`] and [`io::Error::downcast`] return.
+    ///
+    /// A failed system call keeps its kind, a full disk is `StorageFull`, and all [corruption](ErrorKind::Corruption) is
+    /// `InvalidData`, even if a file is missing. The kind is never `Interrupted`, which `write_all` and others would retry.
+    fn from(error: Error) -> Self {
+        let kind = match &error {
+            Error::Io { source, .. } => not_retried(source.kind()),
+            Error::Snapshot { fault: SnapshotFault::Unreadable { kind, .. } } => not_retried(*kind),
+            Error::NoSpace { .. } => io::ErrorKind::StorageFull,
+            Error::TimedOut { .. } => io::ErrorKind::TimedOut,
+            Error::NotAStore { .. } | Error::UnknownGroup { .. } | Error::NoSnapshot { .. } => {
+                io::ErrorKind::NotFound
+            }
+            Error::NotEmpty { .. } | Error::StoreExists | Error::GroupExists { .. } => {
+                io::ErrorKind::AlreadyExists
+            }
+            Error::UnsupportedVersion { .. }
+            | Error::UnsupportedFeature { .. }
+            | Error::Snapshot { fault: SnapshotFault::Unsupported { .. } } => io::ErrorKind::Unsupported,
+            other => match other.kind() {
+                ErrorKind::Retry => io::ErrorKind::ResourceBusy,
+                ErrorKind::InvalidRequest => io::ErrorKind::InvalidInput,
+                ErrorKind::Corruption => io::ErrorKind::InvalidData,
+                ErrorKind::Fatal => io::ErrorKind::Other,
+            },
+        };
+        Self::new(kind, error)
     }
 }

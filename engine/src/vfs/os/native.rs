@@ -11,11 +11,12 @@ use crate::vfs::{Access, File, Mapping, Vfs, forward};
 /// working directory afterwards does not affect the store, and on Linux neither does renaming the directory, unless
 /// a copy of the store then takes its place.
 ///
-/// On other systems this forwards to [`PortableVfs`](super::PortableVfs), which is for development.
+/// On other systems this forwards to `PortableVfs`, which is for development.
 #[derive(Clone)]
 pub struct OsVfs(OsDir);
 
 /// An open file of an [`OsVfs`].
+#[doc(hidden)]
 pub struct OsFile(DirFile);
 
 impl OsVfs {
@@ -43,6 +44,7 @@ impl OsVfs {
 
     /// The absolute path of the store's directory.
     #[must_use]
+    #[doc(hidden)]
     pub fn root(&self) -> &Path {
         self.0.root()
     }

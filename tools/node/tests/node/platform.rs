@@ -293,3 +293,22 @@ async fn a_cluster_is_founded_in_a_directory_that_cannot_be_moved() {
     (1..=3).for_each(|n| cluster.start(n, AUTO));
     check_keys(&cluster, &["first"]).await;
 }
+
+#[tokio::test]
+async fn a_wiped_node_that_has_begun_alone_and_taken_no_write_rejoins() {
+    let mut cluster = begun(1).await;
+    // A node that has started again has stored the marks of its peers.
+    (1..=3).for_each(|n| cluster.kill(n));
+    (1..=3).for_each(|n| cluster.start(n, AUTO));
+    check_keys(&cluster, &["first"]).await;
+    (1..=3).for_each(|n| cluster.kill(n));
+    shell(&cluster, "rm -r 1 1.guard");
+    cluster.start(1, &format!("{AUTO} --members 1={}", cluster.address(1, 2380)));
+    logged(&cluster, 1, "node 1 leads").await;
+    let members = cluster.client(1).await.member_list().await.unwrap();
+    assert_eq!(members.members()[0].client_urls(), [format!("http://{}", cluster.address(1, 2379))]);
+    (2..=3).for_each(|n| cluster.start(n, AUTO));
+    let has_restarted = || cluster.log(1).matches("serves clients").count() > 1;
+    eventually("the catch-up", async || has_restarted().then_some(())).await;
+    check_keys(&cluster, &["first"]).await;
+}

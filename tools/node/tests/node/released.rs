@@ -117,6 +117,9 @@ async fn each_build_catches_up_from_the_other_and_takes_over() {
             cluster.start_build(other, 3, &format!("--intent {intent}"));
             assert_eq!(cluster.get(3, "0").await, intent.as_bytes());
         }
+        let (current, peers) = if other == CURRENT_BUILD { (3, 2.0) } else { (1, 1.0) };
+        let is_counted = async || (cluster.metric(current, "unprotected_peers") == Some(peers)).then_some(());
+        eventually("the release's nodes are unprotected", is_counted).await;
         // A leader that is removed transfers its leadership. The outcome of the request may be unknown.
         let leader = cluster.leader(3).await;
         drop(cluster.client(3).await.member_remove(leader as u64).await);

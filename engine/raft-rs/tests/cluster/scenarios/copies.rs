@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use seawall::Store;
 use seawall::replica::Fault;
+use seawall::{Store, Vote, WriteBatch};
 use seawall_raft::{Action, Group, Running, Supervisor, Wait, Writer};
 
-use super::{Member, Mode, Remains, Sim, command};
+use super::{GROUP, Member, Mode, ROUNDS_PER_STEP, Remains, Sim, command, durably};
 
 fn cluster(size: u64) -> Sim {
     let mut sim = Sim::new(Mode::StoredSnapshots, size);
@@ -113,6 +113,42 @@ fn a_node_that_has_cut_an_entry_does_not_let_its_other_holder_discard_it() {
     sim.boot(2, follower);
     sim.run(100);
     assert!(!sim.members[&1].has_started && !sim.members[&2].has_started);
+}
+
+#[test]
+fn an_old_copy_does_not_let_its_witness_discard_an_entry() {
+    let mut sim = cluster(3);
+    let [image, lagging] = [2, 3].map(|id| sim.kill(id));
+    sim.boot(2, image.copy());
+    sim.write([4]);
+    sim.run(3 * ROUNDS_PER_STEP);
+    // Nodes 1 and 2 have command 3, and neither has stored that it is committed.
+    sim.raw(1).propose(Vec::new(), command(3)).unwrap();
+    turn(&mut sim, 1);
+    turn(&mut sim, 2);
+    let last = sim.members[&1].status().last;
+    let leader = sim.kill(1);
+    leader.zero(&leader.sectors_of(3, ".seg"));
+    sim.launch(2, image, &[1, 2, 3]);
+    sim.boot(3, lagging);
+    sim.muted.extend([2, 3]);
+    sim.run(2 * ROUNDS_PER_STEP);
+    [2, 3].into_iter().for_each(|id| sim.raw(id).raft.become_follower(last.term.0 + 1, 0));
+    sim.run(2 * ROUNDS_PER_STEP);
+    sim.boot(1, leader);
+    sim.run(3 * ROUNDS_PER_STEP);
+    assert_eq!(sim.members[&1].status().last, last);
+}
+
+#[test]
+fn a_group_whose_first_vote_was_cut_waits_for_the_voters() {
+    let sim = Sim::new(Mode::StoredSnapshots, 3);
+    let mut batch = WriteBatch::new();
+    batch.vote(GROUP, Vote::new(1, 1, [])).put_record(GROUP, "locates the frame", command(3));
+    durably(sim.members[&2].group.engine(), &batch);
+    let mut sim = Sim::of(Mode::StoredSnapshots, [(2, tear(disk_of(&sim, 2).copy()))]);
+    sim.step(2);
+    assert!(matches!(&sim.members[&2].wait, Some(Wait::CutWrite { absent }) if *absent == [1, 3]));
 }
 
 #[test]

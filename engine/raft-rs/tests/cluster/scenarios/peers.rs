@@ -26,6 +26,19 @@ fn peers_without_a_supervisor_are_admitted_and_count_as_running() {
 }
 
 #[test]
+fn a_peer_is_reported_as_unprotected_until_it_has_a_supervisor() {
+    let mut sim = Sim::new(Mode::StoredSnapshots, 3);
+    sim.write([0]);
+    let leader = sim.elect();
+    let follower = leader % 3 + 1;
+    assert_eq!(sim.members[&leader].supervisor.unprotected_peers(), [0; 0]);
+    sim.unsupervised.insert(follower);
+    sim.run_until("the report", |sim| sim.members[&leader].supervisor.unprotected_peers() == [follower]);
+    sim.unsupervised.clear();
+    sim.run_until("its end", |sim| sim.members[&leader].supervisor.unprotected_peers().is_empty());
+}
+
+#[test]
 fn a_removal_is_judged_by_the_newest_configuration_and_both_of_its_halves() {
     let one = (ConfChangeTransition::Auto, &[(RemoveNode, 2)][..]);
     let joint = (ConfChangeTransition::Explicit, &[(RemoveNode, 2)][..]);

@@ -5,15 +5,15 @@ use seawall::vfs::Vfs;
 
 use super::*;
 
-const ALL: &[u64] = &[1, 2, 3];
+pub(super) const ALL: &[u64] = &[1, 2, 3];
 
-fn nothing() -> Remains {
+pub(super) fn nothing() -> Remains {
     Remains { vfs: MemVfs::new(), state: State::default() }
 }
 
 impl Sim {
     /// Starts a node as the guide does.
-    fn launch(&mut self, id: u64, remains: Remains, voters: &[u64]) {
+    pub(super) fn launch(&mut self, id: u64, remains: Remains, voters: &[u64]) {
         // A `MemVfs` counts its entropy, so two starts of one image would otherwise draw the same.
         remains.vfs.create_root().unwrap();
         (0..8 * self.rounds).for_each(|_| drop(remains.vfs.entropy()));
@@ -22,7 +22,7 @@ impl Sim {
         self.members.insert(id, member);
     }
 
-    fn launched(mode: Mode) -> Self {
+    pub(super) fn launched(mode: Mode) -> Self {
         let mut sim = Self::of(mode, []);
         (1..=3).for_each(|id| sim.launch(id, nothing(), ALL));
         sim.write([0]);
@@ -36,7 +36,7 @@ impl Sim {
         Remains { state: State::default(), ..self.kill(id) }
     }
 
-    fn objection(&self, id: u64) -> Option<&Objection> {
+    pub(super) fn objection(&self, id: u64) -> Option<&Objection> {
         match &self.members[&id].wait {
             Some(Wait::Objection(objection)) => Some(objection),
             _ => None,
@@ -265,30 +265,6 @@ fn a_wiped_node_catches_up_in_a_group_that_has_shrunk_to_two_voters() {
     sim.launch(1, remains, ALL);
     sim.launch(2, nothing(), ALL);
     sim.check_service([0, 1]);
-}
-
-#[test]
-fn a_node_that_is_reverted_to_its_time_as_the_sole_voter_stops() {
-    let mut sim = Sim::new(Mode::StoredSnapshots, 1);
-    sim.write([1]);
-    sim.run(2 * ROUNDS_PER_STEP);
-    let image = sim.kill(1);
-    sim.launch(1, image.copy(), &[1]);
-    for id in 2..=3 {
-        sim.boot(id, Remains::empty(1, id, false));
-        sim.change(ConfChangeType::AddNode, id);
-        sim.members[&1].snapshot(0);
-        sim.run(3 * ROUNDS_PER_STEP);
-    }
-    sim.write([2]);
-    sim.run(3 * ROUNDS_PER_STEP);
-    let others = [2, 3].map(|id| (id, sim.kill(id)));
-    sim.launch(1, image, &[1]);
-    sim.write([3]);
-    others.into_iter().for_each(|(id, remains)| sim.boot(id, remains));
-    sim.run_until("it stops", |sim| sim.members[&1].fault == Some(Fault::OtherHistory));
-    sim.kill(1);
-    sim.write([4]);
 }
 
 #[test]

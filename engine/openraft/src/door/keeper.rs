@@ -1,0 +1,83 @@
+//! Saves a state machine that openraft has dropped, if the store cannot rebuild it.
+//!
+//! Raft may be shut down, or fail, before anything has found that the snapshot or the log is corrupt. The state machine
+//! is then the last copy on this node. So the wrapper passes it to a task of its own, the keeper, which reads both first.
+
+use std::io;
+use std::sync::Arc;
+
+use seawall::vfs::Vfs;
+use tokio::sync::oneshot;
+
+use super::machine::{Calls, Machine, rebuild};
+use super::storage::Storage;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Order {
+    Release,
+    /// If the disk is full, wait for space.
+    Save,
+    /// If the disk is full, a copy in memory is enough: the supervisor then stores it, or repairs the store from a peer.
+    SaveOrKeep,
+}
+
+/// The supervisor's handle of that task. If it is dropped, the task saves the state machine as necessary.
+pub(crate) struct Keeper {
+    order: oneshot::Sender<Order>,
+    ended: oneshot::Receiver<()>,
+}
+
+impl Keeper {
+    /// Wraps a state machine. The caller must spawn the future.
+    pub(crate) fn of<T: Calls<M>, M, V: Vfs>(
+        machine: M,
+        storage: Arc<Storage<V>>,
+    ) -> (Machine<M, V>, Self, impl Future<Output = ()>) {
+        let (hand_over, dropped) = oneshot::channel();
+        let (order, ordered) = oneshot::channel();
+        let (running, ended) = oneshot::channel::<()>();
+        let wrapper = Machine::new(machine, storage.clone(), Some(hand_over));
+        let task = async move {
+            let order = ordered.await.unwrap_or(Order::Save);
+            if order != Order::Release
+                && let Ok(mut machine) = dropped.await
+            {
+                save_if_corrupt::<T, M, V>(&mut machine, &storage, order).await;
+            }
+            drop((storage, running));
+        };
+        (wrapper, Self { order, ended }, task)
+    }
+
+    /// Lets the state machine go unsaved. When the supervisor stops Raft it has checked the store itself, and it may be about to
+    /// give up the log that this state comes from.
+    pub(crate) fn release(self) {
+        _ = self.order.send(Order::Release);
+    }
+
+    /// Waits until the state machine is dropped and, if necessary, saved. The flag says whether the supervisor goes on running
+    /// for as long as a snapshot is only in memory.
+    pub(crate) async fn finish(self, outlasts_unsaved: bool) {
+        _ = self.order.send(if outlasts_unsaved { Order::SaveOrKeep } else { Order::Save });
+        _ = self.ended.await;
+    }
+}
+
+async fn save_if_corrupt<T: Calls<M>, M, V: Vfs>(machine: &mut M, storage: &Storage<V>, order: Order) {
+    let log = &storage.log;
+    let is_readable = log.find_corruption().await;
+    let group = log.id.0;
+    match log.lost().first() {
+        Some(lost) => tracing::warn!(group, "saving the state machine, because of corruption in {lost}"),
+        None if is_readable => return,
+        None => tracing::warn!(group, "saving the state machine, because the store could not be checked"),
+    }
+    while let Err(error) = rebuild::<T, M, V>(machine, storage).await {
+        tracing::error!(group, %error, "the state machine, which may be the last copy, has not been saved");
+        let is_kept = order == Order::SaveOrKeep && log.unsaved_last().is_some();
+        let lacks_space = error.kind() == io::ErrorKind::StorageFull || log.is_snapshot_too_risky();
+        if is_kept || !lacks_space || !log.await_space().await {
+            return;
+        }
+    }
+}
