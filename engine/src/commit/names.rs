@@ -38,7 +38,8 @@ impl CommitQueue {
     /// Turns the result of a frame's fsync into an error if the next open would not find the frame.
     pub(super) fn confirm_sync(&self, synced: io::Result<()>) -> io::Result<()> {
         match synced {
-            Ok(()) if self.segments.vfs.syncs_check_names() => Ok(()),
+            // A mirror checks the segment's name in the sync, on each member's own thread, which saves the hand-off of a read.
+            Ok(()) if self.segments.vfs.is_mirror() => Ok(()),
             // No frame depends on the two small files, so the cheaper test is enough until the watermark is saved.
             Ok(()) => self
                 .check_names_with(File::may_be_named)

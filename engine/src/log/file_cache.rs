@@ -156,6 +156,10 @@ impl CachedFile {
         self.cache.checksums
     }
 
+    pub(crate) fn is_mirrored(&self) -> bool {
+        self.cache.vfs.is_mirror()
+    }
+
     /// The same file on each mirror member; see [`Vfs::copies`](crate::vfs::Vfs::copies).
     pub(crate) fn copies(&self) -> impl Iterator<Item = Arc<Self>> {
         self.cache

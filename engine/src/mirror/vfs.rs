@@ -220,8 +220,7 @@ impl FileSystem for MirrorVfs {
         self.look("", |dir| dir.vfs.entropy())
     }
 
-    /// On each member's own thread, which saves the hand-off of a read.
-    fn syncs_check_names(&self) -> bool {
+    fn is_mirror(&self) -> bool {
         true
     }
 

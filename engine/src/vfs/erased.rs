@@ -49,8 +49,8 @@ pub(crate) trait FileSystem: Any + Send + Sync {
         Ok(None)
     }
 
-    /// Whether the sync of a segment itself fails with `NotFound` if the file has lost its name.
-    fn syncs_check_names(&self) -> bool {
+    /// Unlike [`Self::copies`], this waits for no disk and schedules no repair.
+    fn is_mirror(&self) -> bool {
         false
     }
 }
@@ -84,7 +84,7 @@ impl<V: Vfs> FileSystem for Adapter<V> {
         Ok(self.0.lock_root()?.map(DynFile::new))
     }
 
-    fn syncs_check_names(&self) -> bool {
+    fn is_mirror(&self) -> bool {
         false
     }
 

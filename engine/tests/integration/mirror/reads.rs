@@ -1,6 +1,7 @@
 //! Reads of a mirror while a segment's name changes, and while a disk hangs.
 
 use seawall::MergePolicy;
+use seawall::vfs::write_all_at;
 use seawall_testkit::faults::{EIO, Inject};
 
 use super::*;
@@ -58,6 +59,24 @@ fn an_entry_is_readable_while_its_segment_is_rewritten() {
         assert_readable(&engine, &context);
         engine.save_vote(QUIET, Vote::new(2, 0, [])).unwrap();
     }
+}
+
+/// A rewrite or a resync gives a segment's name to a new file while the old one is open. The disk stays hung until the scrub has
+/// returned, so a scrub that waits for it never ends.
+#[test]
+fn a_scrub_of_a_replaced_segment_does_not_wait_for_a_hung_member() {
+    let (disks, engine) = with_sparse_segment(patient(MirrorMode::Standby));
+    assert_readable(&engine, "before the segment is replaced");
+    let (name, _) = locate(&disks[0].image(), &LOG.entry(1).data);
+    for disk in &disks {
+        let copy = disk.create("copy").unwrap();
+        write_all_at::<MemVfs>(&copy, &disk.read(&name).unwrap(), 0).unwrap();
+        disk.rename("copy", &name).unwrap();
+    }
+    hanging(&disks[Side::Second], |_| {
+        engine.save_vote(QUIET, Vote::new(2, 0, [])).unwrap();
+        assert_readable(&engine, "the standby hangs");
+    });
 }
 
 /// The disk stays hung until the reads have returned, so a read that waits for it never ends.
