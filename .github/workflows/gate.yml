@@ -15,7 +15,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 75
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v7
       - uses: mamba-org/setup-micromamba@v3
@@ -29,12 +29,15 @@ jobs:
           workspaces: |
             .
             tools/node
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 26
       - run: .ci/run lints
   gate:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Block mode and calibration mount file systems on loop devices, over FUSE.
       options: --privileged --init --volume /dev:/dev
     steps:
@@ -56,8 +59,11 @@ jobs:
           workspaces: |
             .
             tools/node
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 26
       - run: .ci/run
-      # The oldest Rust that is supported, and a dry run of publishing.
+      # A dry run of publishing.
       - run: tools/scripts/check-crates
         if: github.ref_type != 'tag' # a release does this itself
   # Containers on Apple silicon are aarch64, and cannot trace an emulated program. This does not hold up a release.
@@ -66,15 +72,11 @@ jobs:
     runs-on: ubuntu-24.04-arm
     timeout-minutes: 120
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The packages are tried in a root directory of their own, with FUSE.
       options: --privileged --init --volume /dev:/dev
     steps:
       - uses: actions/checkout@v7
-      - uses: mamba-org/setup-micromamba@v3
-        with:
-          micromamba-binary-path: /usr/local/bin/micromamba
-          init-shell: none
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - name: Allow user namespaces
         run: echo 0 >/proc/sys/kernel/apparmor_restrict_unprivileged_userns
@@ -102,7 +104,7 @@ jobs:
       run:
         shell: bash
     env:
-      RUSTUP_TOOLCHAIN: "1.95"
+      RUSTUP_TOOLCHAIN: "1.100"
     steps:
       - uses: actions/checkout@v7
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal

@@ -32,7 +32,7 @@ jobs:
     # The limit of a hosted runner. Together the steps take longer, so each has its own job.
     timeout-minutes: 360
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Block mode and calibration mount file systems on loop devices, over FUSE.
       options: --privileged --init --volume /dev:/dev
     steps:
@@ -49,6 +49,9 @@ jobs:
       # Ubuntu 24.04 restricts them, and the tests that need them would be skipped. A privileged container can change the host's setting.
       - name: Allow user namespaces
         run: echo 0 >/proc/sys/kernel/apparmor_restrict_unprivileged_userns
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 26
       - run: .ci/run setup
       - name: Install the packages that only the long suite needs
         env:

@@ -34,7 +34,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The packages are tried in a root directory of their own, with FUSE.
       options: --privileged --init --volume /dev:/dev
     steps:
@@ -50,6 +50,9 @@ jobs:
       # Ubuntu 24.04 restricts them. A privileged container can change the host's setting.
       - name: Allow user namespaces
         run: echo 0 >/proc/sys/kernel/apparmor_restrict_unprivileged_userns
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 26
       - run: .ci/run setup
       - run: apt-get update && apt-get install --yes --no-install-recommends musl-tools busybox-static zsh python3-wheel python3-venv
       - run: tools/scripts/release
@@ -68,7 +71,7 @@ jobs:
     # The first release waits for the rate limit on new crates.
     timeout-minutes: 180
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v7
         with:

@@ -39,7 +39,6 @@ pub fn version<'a>(lock: &'a str, package: &str) -> &'a str {
 }
 
 /// Prints the error, if any, and returns the exit code. A broken pipe counts as success.
-#[must_use]
 pub fn end(program: &str, done: anyhow::Result<()>) -> ExitCode {
     let Err(e) = done else { return ExitCode::SUCCESS };
     if e.downcast_ref::<io::Error>().is_some_and(|e| e.kind() == io::ErrorKind::BrokenPipe) {

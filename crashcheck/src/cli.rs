@@ -168,7 +168,6 @@ enum Command {
 }
 
 /// Runs the command.
-#[must_use]
 pub fn main() -> ExitCode {
     if let Some(exit) = inner() {
         return exit;

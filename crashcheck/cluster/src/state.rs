@@ -27,7 +27,7 @@ impl State {
 
     /// The state, then padding that follows from it. Different groups share no chunk.
     pub(crate) fn to_snapshot(self, group: u64, padding: usize) -> Vec<u8> {
-        let mut bytes = postcard::to_stdvec(&(self, group)).expect("numbers can be serialized");
+        let mut bytes = postcard::to_vec(&(self, group)).expect("numbers can be serialized");
         bytes.extend(noise(self.hash ^ group, padding));
         bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
         bytes

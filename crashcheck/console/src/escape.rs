@@ -11,6 +11,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use serde::Serialize;
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory};
 
 use crate::names;
 
@@ -93,15 +94,12 @@ fn shell_word(word: &OsStr) -> String {
     out + "'"
 }
 
-/// Returns whether a character is safe to print. Beyond ASCII, this follows `str::escape_debug`.
+/// Returns whether a character is safe to print.
 fn is_plain(c: char) -> bool {
     if c.is_ascii() {
         return c == ' ' || c.is_ascii_graphic();
     }
-    // `escape_debug` escapes a combining mark only at the start of a string, so put a letter first.
-    let mut pair = [b'a'; 5];
-    let len = c.encode_utf8(&mut pair[1..]).len();
-    std::str::from_utf8(&pair[..=len]).is_ok_and(|pair| pair.escape_debug().count() == 2)
+    !matches!(c.general_category_group(), GeneralCategoryGroup::Other | GeneralCategoryGroup::Separator)
 }
 
 /// Copies the characters that `may` accepts, and calls `put` to escape the others.

@@ -95,7 +95,6 @@ pub fn parse<C: Parser>(words: impl IntoIterator<Item = OsString>, examples: &st
 }
 
 /// Converts a command's result into an exit code, printing the error if there is one.
-#[must_use]
 pub fn end(done: anyhow::Result<Exit>) -> ExitCode {
     match done {
         Ok(exit) => exit.into(),

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::image::{
-    bytes_of, dir_term, file_term, link_term, page_hash, page_of, page_term, path_hash, path_hash_from,
-    Content, Image, Page, PAGE,
+    Content, Image, PAGE, Page, bytes_of, dir_term, file_term, link_term, page_hash, page_of, page_term,
+    path_hash, path_hash_from,
 };
 use crate::sparse::Sparse;
 use crate::trace::{Ino, Trace};

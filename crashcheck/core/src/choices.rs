@@ -184,11 +184,7 @@ pub fn each(
     let mut filtered = |choice: &Choice| {
         let newest = choice.kept.last().max(choice.tear.map(|t| t.bit));
         let covered = fresh.is_some_and(|fresh| newest.is_none_or(|bit| bit < fresh));
-        if covered {
-            ControlFlow::Continue(())
-        } else {
-            visit(choice)
-        }
+        if covered { ControlFlow::Continue(()) } else { visit(choice) }
     };
     whole(order, bounds, &mut |kept| filtered(&Choice { kept: *kept, tear: None }))?;
     if bounds.tears == Tears::One {
@@ -235,11 +231,7 @@ fn torn(
     }
     let few = few_places(places);
     order.closed_sets(0, Mask::default(), &least, &order.above[bit], &mut |kept| {
-        if *kept == least || *kept == most {
-            ControlFlow::Continue(())
-        } else {
-            at_each(&few, kept)
-        }
+        if *kept == least || *kept == most { ControlFlow::Continue(()) } else { at_each(&few, kept) }
     })
 }
 

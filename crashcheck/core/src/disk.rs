@@ -39,8 +39,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::choices::{Bounds, Tears};
-use crate::explore::{explore as explore_run, Sink};
-use crate::image::{pages_of, Image};
+use crate::explore::{Sink, explore as explore_run};
+use crate::image::{Image, pages_of};
 use crate::minimise::minimise_state;
 use crate::replay::replay;
 use crate::subject::{Checked, Subject, Violation};
@@ -54,7 +54,7 @@ mod names;
 
 pub use fault::{Call, CallKind, Fate, Fault, Faults, SyncFailure};
 
-use inner::{fail_whole, Inner};
+use inner::{Inner, fail_whole};
 
 /// The property name reported when the user's check fails.
 const CHECK: &str = "check";

@@ -15,14 +15,14 @@ use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::body::Tree;
-use crate::choices::{self, few_places, Bounds, Tears, TORN_SUBSETS};
+use crate::choices::{self, Bounds, TORN_SUBSETS, Tears, few_places};
 use crate::counts::{Counters, Seen};
 use crate::doubt::{Advance, Doubt};
 use crate::id::{Choice, Id};
 use crate::image::mix;
 use crate::micro::split;
 use crate::state::{FastMap, View};
-use crate::subject::{judge, Subject, Violation, TOTAL};
+use crate::subject::{Subject, TOTAL, Violation, judge};
 use crate::trace::{Cut, Op, Trace};
 
 /// Collects the results of an exploration.

@@ -190,7 +190,7 @@ pub fn page_hash(page: Option<&Page>) -> u128 {
     let Some(bytes) = page else { return 0 };
     let mut lanes = [K[0], K[1], K[2], K[3]];
     let mut any = 0;
-    for block in bytes.chunks_exact(32) {
+    for block in bytes.as_chunks::<32>().0 {
         let word = |i: usize| u64::from_le_bytes(block[i * 8..i * 8 + 8].try_into().expect("eight bytes"));
         let words = [word(0), word(1), word(2), word(3)];
         any |= words[0] | words[1] | words[2] | words[3];
@@ -211,11 +211,7 @@ pub fn page_hash(page: Option<&Page>) -> u128 {
 /// Returns a page's contribution to its file's sum.
 #[must_use]
 pub fn page_term(index: usize, hash: u128) -> u128 {
-    if hash == 0 {
-        0
-    } else {
-        mix(hash, index as u64 + 1)
-    }
+    if hash == 0 { 0 } else { mix(hash, index as u64 + 1) }
 }
 
 /// Returns a file's contribution to the tree's hash, given its path hash, sum of page terms and length.

@@ -20,10 +20,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::body::{first_in, Body, Dir, Entry, Name, Tree};
-use crate::image::{bytes_of, page_hash, page_of, page_term, Page, PAGE};
+use crate::body::{Body, Dir, Entry, Name, Tree, first_in};
+use crate::image::{PAGE, Page, bytes_of, page_hash, page_of, page_term};
 use crate::profile::{Profile, Unit};
-use crate::trace::{Ino, Op, Step, BLOCK};
+use crate::trace::{BLOCK, Ino, Op, Step};
 
 /// A run of zeros longer than this many pages is kept or lost in two halves.
 const LONG_RUN: usize = 8;
@@ -362,11 +362,11 @@ impl Splitter {
     /// a directory is also ordered after the last cross-directory move.
     fn change_names(&mut self, names: Vec<(Name, Option<Entry>)>, mut after: Vec<usize>) -> usize {
         let id = self.ops.len();
-        if let [(one, first), (other, second)] = &names[..] {
-            if [first, second].iter().any(|entry| matches!(entry, Some(Entry::Dir(_)))) {
-                after.extend(self.moved);
-                self.moved = if one.dir == other.dir { self.moved } else { Some(id) };
-            }
+        if let [(one, first), (other, second)] = &names[..]
+            && [first, second].iter().any(|entry| matches!(entry, Some(Entry::Dir(_))))
+        {
+            after.extend(self.moved);
+            self.moved = if one.dir == other.dir { self.moved } else { Some(id) };
         }
         for (name, _) in &names {
             after.extend(self.names.get(name).into_iter().chain(self.made.get(&name.dir)));

@@ -8,9 +8,9 @@ use crate::choices::{Bounds, Order};
 use crate::doubt::Doubt;
 use crate::id::{Choice, Id};
 use crate::image::Image;
-use crate::micro::{split, Effect};
+use crate::micro::{Effect, split};
 use crate::state::View;
-use crate::subject::{judge, Subject, Violation};
+use crate::subject::{Subject, Violation, judge};
 use crate::trace::{Ino, Op, Step, Trace};
 
 /// Why an ID does not identify a state of this run. Each variant holds the nesting depth.
@@ -239,9 +239,5 @@ pub fn step_text(step: &Step, paths: &Paths) -> String {
         Op::SyncDir { path } => format!("fsync of the directory \"{path}\""),
         Op::Mark(mark) => format!("mark {mark}"),
     };
-    if step.failed {
-        text + ", which failed"
-    } else {
-        text
-    }
+    if step.failed { text + ", which failed" } else { text }
 }

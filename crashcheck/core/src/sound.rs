@@ -75,11 +75,7 @@ pub fn check(trace: &Trace, notes: usize) -> Checked<()> {
 
 /// Returns an error with the given message unless `holds` is true.
 fn must(holds: bool, words: impl FnOnce() -> String) -> Checked<()> {
-    if holds {
-        Ok(())
-    } else {
-        Err(words())
-    }
+    if holds { Ok(()) } else { Err(words()) }
 }
 
 impl<'t> Walk<'t> {

@@ -23,11 +23,7 @@ type Blocks<T> = BTreeMap<usize, Arc<[T]>>;
 impl<T: Clone + Default + PartialEq> Sparse<T> {
     fn block(&self, number: usize) -> &[T] {
         let far = || self.far.as_ref()?.get(&number);
-        if number == 0 {
-            &self.near
-        } else {
-            far().map_or(&[], |block| block)
-        }
+        if number == 0 { &self.near } else { far().map_or(&[], |block| block) }
     }
 
     /// Iterates over the numbers of the allocated blocks in `far`.

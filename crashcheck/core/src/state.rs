@@ -11,9 +11,9 @@ use std::rc::Rc;
 use crate::body::{Body, Entry, Listed, Tree};
 use crate::choices::Order;
 use crate::doubt::Doubt;
-use crate::id::{Choice, Mask, MAX_FREE};
-use crate::image::{file_term, Content, Image};
-use crate::micro::{tear_places, Effect, MicroOp};
+use crate::id::{Choice, MAX_FREE, Mask};
+use crate::image::{Content, Image, file_term};
+use crate::micro::{Effect, MicroOp, tear_places};
 use crate::trace::Ino;
 
 /// A crash point with its free micro-operations numbered, from which states are built.

@@ -4,7 +4,7 @@
 //! subject owns its history, and uses a [`Cut`] to determine what was issued and acknowledged before the crash.
 
 use std::hash::Hash;
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::image::Image;
 use crate::trace::{Cut, Trace};

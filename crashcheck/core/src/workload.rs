@@ -10,7 +10,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::{fmt, io, mem};
 
 use crate::choices::Bounds;
-use crate::disk::{explore_within, record, Disk, Report};
+use crate::disk::{Disk, Report, explore_within, record};
 use crate::image::mix;
 use crate::minimise::ddmin;
 use crate::oracle::Oracle;

@@ -286,7 +286,6 @@ struct TracesArgs {
 }
 
 /// Runs the command.
-#[must_use]
 pub fn main() -> ExitCode {
     let cli: Cli = match console::parse(std::env::args_os(), EXAMPLES) {
         Ok(cli) => cli,

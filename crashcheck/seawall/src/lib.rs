@@ -95,6 +95,9 @@ pub mod planted {
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+// It has no code, and only enables features of other dependencies.
+use seawall_shared_features as _;
+
 /// Formats each item and joins the results with a separator.
 pub fn list<T>(all: impl IntoIterator<Item = T>, separator: &str, one: impl Fn(T) -> String) -> String {
     all.into_iter().map(one).collect::<Vec<_>>().join(separator)

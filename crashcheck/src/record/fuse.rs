@@ -20,9 +20,10 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use fuser::{
-    BsdFileFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
-    KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
+    FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, InitFlags, KernelConfig,
+    LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty,
+    ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, SecurityContext, SetAttr, TimeOrNow,
+    WriteFlags,
 };
 use nix::unistd::Pid;
 use rustix::fs::{AtFlags, FallocateFlags, Mode, OFlags, Timespec, Timestamps};
@@ -316,6 +317,8 @@ impl Filesystem for Recorder {
         // Both capabilities are optional.
         let _ = config.add_capabilities(InitFlags::FUSE_HANDLE_KILLPRIV_V2);
         let _ = config.add_capabilities(InitFlags::FUSE_PARALLEL_DIROPS);
+        // An asynchronous direct write would be a background request, which may not be short.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
         // Forced writeback relies on background requests arriving one at a time, in order.
         let _ = config.set_max_background(1);
         Ok(())
@@ -340,20 +343,13 @@ impl Filesystem for Recorder {
         &self,
         req: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: SetAttr,
         _fh: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
+        _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
+        let SetAttr { uid, gid, size, atime, mtime, .. } = changes;
+        let mode = changes.mode.map(|mode| mode.bits().into());
         let set = || {
             let node = self.nodes.get(ino)?;
             if let Some(len) = size {
@@ -375,13 +371,18 @@ impl Filesystem for Recorder {
         req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
+        kind: FileType,
+        mode: fuser::Mode,
+        _umask: fuser::Mode,
         rdev: u32,
+        _owner: Owner,
+        _contexts: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let (kind, bits) = (rustix::fs::FileType::from_raw_mode(mode), Mode::from_raw_mode(mode & 0o7777));
-        let make = |dir: &Node| rustix::fs::mknodat(&dir.fd, name, kind, bits, u64::from(rdev));
+        let mode = mode.bits().into();
+        let make = |dir: &Node| {
+            rustix::fs::mknodat(&dir.fd, name, raw_kind(kind), Mode::from_raw_mode(mode), u64::from(rdev))
+        };
         let made = self.make(req, "mknod", (parent, name), Some(mode), make, |writer, who, at, made| {
             if made.is_file() {
                 writer.made_file(who, at, made);
@@ -390,8 +391,19 @@ impl Filesystem for Recorder {
         entry(reply, made.map(|(_, attr)| attr));
     }
 
-    fn mkdir(&self, req: &Request, parent: INodeNo, name: &OsStr, mode: u32, _umask: u32, reply: ReplyEntry) {
-        let make = |dir: &Node| rustix::fs::mkdirat(&dir.fd, name, Mode::from_raw_mode(mode & 0o7777));
+    fn mkdir(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: fuser::Mode,
+        _umask: fuser::Mode,
+        _owner: Owner,
+        _contexts: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
+        let mode = mode.bits().into();
+        let make = |dir: &Node| rustix::fs::mkdirat(&dir.fd, name, Mode::from_raw_mode(mode));
         let made = self.make(req, "mkdir", (parent, name), Some(mode), make, TraceWriter::made_dir);
         entry(reply, made.map(|(_, attr)| attr));
     }
@@ -404,7 +416,16 @@ impl Filesystem for Recorder {
         answer!(reply, self.remove(req, parent, name, true), _done => reply.ok());
     }
 
-    fn symlink(&self, req: &Request, parent: INodeNo, name: &OsStr, target: &Path, reply: ReplyEntry) {
+    fn symlink(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        target: &Path,
+        _owner: Owner,
+        _contexts: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         let make = |dir: &Node| rustix::fs::symlinkat(target, &dir.fd, name);
         let made = self.make(req, "symlink", (parent, name), None, make, |writer, who, at, _| {
             writer.made_symlink(who, at, names::text(target.as_os_str()));
@@ -420,6 +441,7 @@ impl Filesystem for Recorder {
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
+        _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let done = self.move_name(req, (parent, name), (newparent, newname), flags);
@@ -430,7 +452,7 @@ impl Filesystem for Recorder {
         entry(reply, self.link_to(req, ino, newparent, newname));
     }
 
-    fn open(&self, _req: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _req: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
         let open = || Ok(self.nodes.add_handle(Handle::File(self.nodes.get(ino)?.open(flags.0)?)));
         answer!(reply, open(), fh => reply.opened(fh, FopenFlags::FOPEN_KEEP_CACHE));
     }
@@ -550,11 +572,12 @@ impl Filesystem for Recorder {
         ino: INodeNo,
         name: &OsStr,
         value: &[u8],
-        flags: i32,
+        flags: fuser::XattrFlags,
         _position: u32,
+        _kill_sgid: bool,
         reply: ReplyEmpty,
     ) {
-        let flags = rustix::fs::XattrFlags::from_bits_retain(flags.cast_unsigned());
+        let flags = rustix::fs::XattrFlags::from_bits_retain(flags.bits().cast_unsigned());
         let set = |node: Arc<Node>| {
             self.alter(&node, || Ok(rustix::fs::setxattr(node.proc_path(), name, value, flags)?))
         };
@@ -580,17 +603,20 @@ impl Filesystem for Recorder {
         req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
-        flags: i32,
+        mode: fuser::Mode,
+        _umask: fuser::Mode,
+        flags: OpenFlags,
+        _kill_suid_gid: bool,
+        _owner: Owner,
+        _contexts: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let how = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC;
-        let bits = Mode::from_raw_mode(mode & 0o7777);
-        let make = |dir: &Node| rustix::fs::openat(&dir.fd, name, how, bits).map(drop);
+        let mode = mode.bits().into();
+        let make = |dir: &Node| rustix::fs::openat(&dir.fd, name, how, Mode::from_raw_mode(mode)).map(drop);
         let made = self.make(req, "open", (parent, name), Some(mode), make, TraceWriter::made_file);
-        let opened =
-            made.and_then(|(node, attr)| Ok((self.nodes.add_handle(Handle::File(node.open(flags)?)), attr)));
+        let opened = made
+            .and_then(|(node, attr)| Ok((self.nodes.add_handle(Handle::File(node.open(flags.0)?)), attr)));
         answer!(reply, opened, opened => {
             reply.created(&TTL, &opened.1, Generation(0), opened.0, FopenFlags::FOPEN_KEEP_CACHE);
         });
@@ -603,13 +629,25 @@ impl Filesystem for Recorder {
         fh: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: fuser::FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        let mode = FallocateFlags::from_bits_retain(mode.cast_unsigned());
+        let mode = FallocateFlags::from_bits_retain(mode.bits().cast_unsigned());
         let range = offset..offset.saturating_add(length);
         let done = self.nodes.get(ino).and_then(|node| self.allocate(req, &node, fh, range, mode));
         answer!(reply, done, _done => reply.ok());
+    }
+}
+
+fn raw_kind(kind: FileType) -> rustix::fs::FileType {
+    match kind {
+        FileType::NamedPipe => rustix::fs::FileType::Fifo,
+        FileType::CharDevice => rustix::fs::FileType::CharacterDevice,
+        FileType::BlockDevice => rustix::fs::FileType::BlockDevice,
+        FileType::Directory => rustix::fs::FileType::Directory,
+        FileType::RegularFile => rustix::fs::FileType::RegularFile,
+        FileType::Symlink => rustix::fs::FileType::Symlink,
+        FileType::Socket => rustix::fs::FileType::Socket,
     }
 }
 

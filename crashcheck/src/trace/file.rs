@@ -54,11 +54,11 @@ pub fn encode(recording: &Recording) -> Vec<u8> {
     // Older releases would number the crash states of such steps differently.
     let has_partial_blocks = recording.trace.steps.iter().any(Step::has_partial_blocks);
     let (version, bytes) = if has_partial_blocks || metadata.context != Default::default() {
-        (VERSION, postcard::to_allocvec(&(recording, metadata, &metadata.context)))
+        (VERSION, postcard::to_vec(&(recording, metadata, &metadata.context)))
     } else if metadata.is_empty() {
-        (WITHOUT_METADATA, postcard::to_allocvec(recording))
+        (WITHOUT_METADATA, postcard::to_vec(recording))
     } else {
-        (WITHOUT_CONTEXT, postcard::to_allocvec(&(recording, metadata)))
+        (WITHOUT_CONTEXT, postcard::to_vec(&(recording, metadata)))
     };
     let mut bytes = bytes.expect("a recording can be serialised");
     bytes.extend(metadata.context.is_outside_incomplete.then_some(OUTSIDE_INCOMPLETE));

@@ -97,7 +97,7 @@ pub(crate) fn share(recording: &Recording, whole: bool) -> anyhow::Result<Memory
         }
         content.clone_from(&stripped[&ino]);
     }
-    out.write_all(&postcard::to_allocvec(&(&rest, &rest.metadata, rest.origin.here, &runs))?)?;
+    out.write_all(&postcard::to_vec(&(&rest, &rest.metadata, rest.origin.here, &runs))?)?;
     out.write_all(&written.to_ne_bytes())?;
     out.flush()?;
     drop(out);

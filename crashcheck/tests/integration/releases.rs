@@ -247,7 +247,7 @@ fn corruption_of_format_2_is_detected() {
 
 #[test]
 fn a_short_file_of_format_2_cannot_hold_long_lists() {
-    let eight_million = postcard::to_allocvec(&(8_usize << 20)).unwrap();
+    let eight_million = postcard::to_vec(&(8_usize << 20)).unwrap();
     // Empty lists come before the steps, and more of them before the call sites.
     for (empty_lists, reason) in [(4, "more steps"), (9, "lists are longer")] {
         let unpacked = [vec![0; empty_lists], eight_million.clone(), vec![0; 32 << 20]].concat();

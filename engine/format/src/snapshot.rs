@@ -332,7 +332,7 @@ impl Manifest {
             spec: SnapshotSpec { identity, group, incarnation, id, membership: membership.to_vec() },
             chunk_bytes: header.chunk_bytes,
             total: header.total_len,
-            chunks: chunks.chunks_exact(ChunkRef::LEN).map(chunk).collect(),
+            chunks: chunks.as_chunks::<{ ChunkRef::LEN }>().0.iter().map(|raw| chunk(raw)).collect(),
         };
         if !decoded.adds_up() {
             return Err(Flaw::Corrupt("the chunk lengths do not add up"));

@@ -263,8 +263,8 @@ impl Digest {
         if text.len() != 2 * hash.len() {
             return None;
         }
-        for (byte, pair) in hash.iter_mut().zip(text.as_bytes().chunks_exact(2)) {
-            *byte = digit(pair[0])? << 4 | digit(pair[1])?;
+        for (byte, &[high, low]) in hash.iter_mut().zip(text.as_bytes().as_chunks().0) {
+            *byte = digit(high)? << 4 | digit(low)?;
         }
         Some(Self(hash))
     }

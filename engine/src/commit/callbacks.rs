@@ -16,7 +16,7 @@ pub(crate) trait Callback: FnOnce(Outcome) + Send + 'static {}
 impl<F: FnOnce(Outcome) + Send + 'static> Callback for F {}
 
 /// Callbacks of one type, in position order.
-type RunOf<F> = SmallVec<[(Position, F); 1]>;
+type RunOf<F> = SmallVec<(Position, F), 1>;
 
 /// A [`RunOf`] with its type erased.
 trait Run: Any + Send {
@@ -74,7 +74,7 @@ impl Callbacks {
             at += 1;
             self.0.insert(at, (end, above));
         }
-        self.0.insert(at, (position, Box::new(RunOf::from_buf([(position, callback)]))));
+        self.0.insert(at, (position, Box::new(RunOf::from([(position, callback)]))));
     }
 
     /// Calls each callback once. A panic is caught and counted.

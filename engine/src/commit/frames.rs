@@ -101,7 +101,7 @@ pub(crate) struct Frames {
     pub(super) in_flight: VecDeque<InFlight>,
     /// A thread has the exclusive right to change the log.
     pub(super) is_writing: bool,
-    pool: SmallVec<[Box<Frame>; POOL_SIZE]>,
+    pool: SmallVec<Box<Frame>, POOL_SIZE>,
 }
 
 impl Frames {

@@ -17,7 +17,7 @@ use crate::types::error::{Error, Result};
 use crate::types::options::Options;
 
 /// Frames whose outcome is known but not yet delivered, in position order.
-pub(super) type Completed = SmallVec<[(Box<Frame>, Outcome); 1]>;
+pub(super) type Completed = SmallVec<(Box<Frame>, Outcome), 1>;
 
 /// The submitted state. Code outside the queue gets only shared references to it.
 pub(crate) struct State {

@@ -38,7 +38,7 @@ enum Rounds {
 /// The locations of a range of entries at one instant.
 struct EntryLocations {
     /// Runs of adjacent entries, each with the location of its first entry.
-    runs: SmallVec<[(Range<u64>, EntrySource); 1]>,
+    runs: SmallVec<(Range<u64>, EntrySource), 1>,
     /// The error for the first entry that was not found, if any.
     end: Result<()>,
 }

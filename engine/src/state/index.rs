@@ -44,7 +44,7 @@ struct GroupIndex {
     /// The first index of each sealed run that does not continue the previous one under the same leader.
     leader_changes: Vec<EntryIndex>,
     /// Runs in the active segment, which index into `places`. Stored inline, because most groups have one.
-    active: SmallVec<[Run; 1]>,
+    active: SmallVec<Run, 1>,
     places: Vec<EntryRef>,
     /// The active segment at the group's last compaction since the open.
     compacted_in: SegmentId,

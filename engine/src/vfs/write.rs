@@ -51,7 +51,7 @@ pub(crate) fn write_parts_at<'p>(
     piece_bytes: usize,
 ) -> io::Result<()> {
     let mut parts = parts.into_iter();
-    let mut piece = SmallVec::<[IoSlice<'_>; 1]>::new();
+    let mut piece = SmallVec::<IoSlice<'_>, 1>::new();
     loop {
         let mut len = 0;
         while len < piece_bytes

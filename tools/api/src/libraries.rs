@@ -84,7 +84,7 @@ impl Libraries {
             fs::write(&selected, json.to_string())?;
             let api =
                 public_api::Builder::from_rustdoc_json(selected.path()).omit_blanket_impls(true).build();
-            let api = api.with_context(|| format!("{}: is it from rustdoc 1.95?", file.display()))?;
+            let api = api.with_context(|| format!("{}: is it from rustdoc 1.100?", file.display()))?;
             let (mut listing, mut seen) = (format!("{}\n", env!("CARGO_PKG_VERSION")), BTreeSet::new());
             for item in api.items() {
                 let line = item.to_string();

@@ -145,10 +145,9 @@ impl RaftSnapshotBuilder<Types> for Machine {
         let State { meta, map, client_addresses } = self.state().clone();
         let write = move |out: &mut dyn Write| {
             let mut out = BufWriter::new(out);
-            let written =
-                map.write_to(&mut out).and_then(|()| postcard::to_io(&client_addresses, &mut out).map(drop));
-            // postcard hides the error of a write, which the flush repeats.
-            out.flush().and(written.map_err(io::Error::other))
+            map.write_to(&mut out)?;
+            out.write_all(&postcard::to_vec(&client_addresses).map_err(io::Error::other)?)?;
+            out.flush()
         };
         let snapshots = self.snapshots.clone();
         spawn_blocking(move || snapshots.save_with(&meta, write)).await??;

@@ -1,4 +1,4 @@
-//! Prometheus metrics. The engine reports its own to the same recorder.
+//! Prometheus metrics. The engine's are forwarded to the same recorder.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use metrics::{counter, gauge};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
-use metrics_util::layers::FanoutBuilder;
 use openraft::RaftMetrics;
 use seawall_monitor::{Kind, METRICS, Monitor, Reading, Recorder};
 use tokio::task::spawn_blocking;
@@ -91,8 +90,11 @@ impl Telemetry {
         }
         let prometheus = builder.build_recorder();
         let exporter = prometheus.handle();
-        let both = FanoutBuilder::default().add_recorder(prometheus).add_recorder(Recorder).build();
-        metrics::set_global_recorder(both).map_err(|e| anyhow::anyhow!("{e}"))?;
+        metrics::set_global_recorder(prometheus).map_err(|e| anyhow::anyhow!("{e}"))?;
+        anyhow::ensure!(
+            Recorder::install_with_metrics_0_25(),
+            "the engine's metrics already have a recorder"
+        );
         // An alert on a rate needs the counter before its first event.
         counter!("seawall_misreads").absolute(0);
         counter!("snapshot_install_failures").absolute(0);

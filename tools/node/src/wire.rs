@@ -69,7 +69,7 @@ impl Connection {
 }
 
 pub(crate) fn encode(message: &impl Serialize) -> io::Result<Bytes> {
-    postcard::to_stdvec(message).map(Bytes::from).map_err(io::Error::other)
+    postcard::to_vec(message).map(Bytes::from).map_err(io::Error::other)
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {

@@ -95,7 +95,7 @@ impl<E: Serialize + DeserializeOwned> Codec<E> for Scrambler {
     fn encode(&self, entry: &E) -> io::Result<Vec<u8>> {
         let nonce =
             if self.0.config.encoding == Encoding::RandomNonce { self.0.random(0..u64::MAX) } else { 0 };
-        let body = scramble(postcard::to_stdvec(entry).map_err(io::Error::other)?);
+        let body = scramble(postcard::to_vec(entry).map_err(io::Error::other)?);
         Ok([&nonce.to_le_bytes()[..], &body].concat())
     }
 

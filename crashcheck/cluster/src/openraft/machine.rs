@@ -118,7 +118,7 @@ impl Machine {
 
     fn serialize(&self) -> Snapshot {
         let Contents { position, state } = &*lock(&self.contents);
-        let mut bytes = postcard::to_stdvec(position).expect("a position can be serialized");
+        let mut bytes = postcard::to_vec(position).expect("a position can be serialized");
         bytes.extend(state.to_snapshot(self.own.group, self.own.context.env.config.snapshot_bytes));
         (meta_of(position.clone()), Cursor::new(bytes))
     }

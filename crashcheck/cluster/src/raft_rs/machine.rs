@@ -22,7 +22,7 @@ pub(super) struct Machine {
 impl Machine {
     pub(super) fn encode(&self) -> Vec<u8> {
         let conf = self.conf.write_to_bytes().expect("numbers can be serialized");
-        postcard::to_stdvec(&(self.state, conf)).expect("numbers can be serialized")
+        postcard::to_vec(&(self.state, conf)).expect("numbers can be serialized")
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Self {

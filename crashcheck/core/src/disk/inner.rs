@@ -5,12 +5,12 @@
 //! fixed index into `inodes`. All behaviour is deterministic.
 
 use std::io::{self, ErrorKind};
-use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use super::fault::{Fate, Fault, Faults, SyncFailure};
 use super::inode::Inode;
-use super::names::{parent, Change, Names, Tree};
+use super::names::{Change, Names, Tree, parent};
 use crate::image::{Content, Image, PAGE};
 use crate::trace::{Ino, Op, Step, Trace};
 
@@ -369,11 +369,7 @@ fn sync_failure(fault: Option<Fault>) -> io::Result<Option<SyncFailure>> {
 }
 
 fn sync_result(ok: bool) -> io::Result<()> {
-    if ok {
-        Ok(())
-    } else {
-        Err(io::Error::other("a sync failed"))
-    }
+    if ok { Ok(()) } else { Err(io::Error::other("a sync failed")) }
 }
 
 fn number(n: usize) -> u32 {

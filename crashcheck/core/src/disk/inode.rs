@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::bad_sectors::{BadSectors, SECTOR};
 use super::fault::{Fate, SyncFailure};
-use crate::image::{bytes_of, page_of, pages_of, Content, PAGE};
+use crate::image::{Content, PAGE, bytes_of, page_of, pages_of};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Inode {
@@ -177,11 +177,7 @@ impl Inode {
     /// Returns the initial error count for a new handle. As on Linux, a new handle also reports an error that no handle
     /// has reported yet.
     pub(super) fn errors_seen_at_open(&self) -> u64 {
-        if self.reported || self.errors == 0 {
-            self.errors
-        } else {
-            self.errors - 1
-        }
+        if self.reported || self.errors == 0 { self.errors } else { self.errors - 1 }
     }
 
     /// Performs fsync (`all`) or fdatasync, and returns `false` on error. `seen` is the calling handle's error count.

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::map::Changes;
-use super::{word, Operation, Reason, Verdict};
+use super::{Operation, Reason, Verdict, word};
 
 /// A term and the candidate voted for.
 type Vote<'t> = (u64, &'t str);
@@ -48,9 +48,9 @@ pub(super) fn judge(operations: &[Operation<'_>], dump: &str) -> Verdict {
             (_, Some(change)) => changes.push(change, acked.is_some()),
             _ => {
                 return Err(format!(
-                "the workload said {text:?}, which is none of `vote TERM WHO`, `append INDEX TERM DATA` and \
+                    "the workload said {text:?}, which is none of `vote TERM WHO`, `append INDEX TERM DATA` and \
                  `truncate INDEX`"
-            ))
+                ));
             }
         }
     }
@@ -107,7 +107,7 @@ fn judge_entries<'t>(
 
 #[cfg(test)]
 mod tests {
-    use super::super::{history, operations, Oracle};
+    use super::super::{Oracle, history, operations};
     use super::*;
 
     const HISTORY: [&str; 6] =

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::map::Changes;
-use super::{word, Operation, Verdict};
+use super::{Operation, Verdict, word};
 
 /// Parses `set KEY VALUE` or `del KEY`. Keys contain no spaces.
 fn change(text: &str) -> Option<(&str, Option<&str>)> {
@@ -61,7 +61,7 @@ fn difference<'t>(
 
 #[cfg(test)]
 mod tests {
-    use super::super::{history, operations, Oracle};
+    use super::super::{Oracle, history, operations};
     use super::*;
 
     #[track_caller]

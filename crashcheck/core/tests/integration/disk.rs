@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use crashcheck_core::choices::Bounds;
 use crashcheck_core::disk::{
-    bounds, explore, explore_within, record, Call, CallKind, Disk, Fault, File, SyncFailure,
+    Call, CallKind, Disk, Fault, File, SyncFailure, bounds, explore, explore_within, record,
 };
 use crashcheck_core::profile::Profile;
 
@@ -106,11 +106,7 @@ fn explored(without: Without, bounds: &Bounds) -> crashcheck_core::disk::Report 
         let mut map = Map::open(&copy, without).map_err(|e| e.to_string())?;
         map.set("c", "four").map_err(|e| e.to_string())?;
         let again = Map::open(&copy, without).map_err(|e| e.to_string())?;
-        if again.pairs == map.pairs {
-            Ok(())
-        } else {
-            Err("it cannot be written to".to_owned())
-        }
+        if again.pairs == map.pairs { Ok(()) } else { Err("it cannot be written to".to_owned()) }
     })
 }
 
@@ -237,11 +233,7 @@ fn a_sparse_file_of_terabytes_can_be_explored() {
             Ok((file.len()?, bytes))
         };
         let is_there = acks.is_empty() || read().is_ok_and(|read| read == (2 * FAR, *b"\0far"));
-        if is_there {
-            Ok(())
-        } else {
-            Err("it is lost".to_owned())
-        }
+        if is_there { Ok(()) } else { Err("it is lost".to_owned()) }
     });
     assert!(report.passed(), "{report}");
 }

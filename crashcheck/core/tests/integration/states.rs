@@ -2,21 +2,21 @@
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crashcheck_core::body::Tree;
 use crashcheck_core::choices::{self, Bounds, Tears};
 use crashcheck_core::counts::{Counters, Seen};
 use crashcheck_core::doubt::Doubt;
-use crashcheck_core::explore::{explore, Sink};
+use crashcheck_core::explore::{Sink, explore};
 use crashcheck_core::id::{Choice, Id, Mask, Tear};
 use crashcheck_core::image::{Image, PAGE};
-use crashcheck_core::micro::{split, Micro};
+use crashcheck_core::micro::{Micro, split};
 use crashcheck_core::minimise::{ddmin, minimise_state};
-use crashcheck_core::pool::{pool, Progress};
+use crashcheck_core::pool::{Progress, pool};
 use crashcheck_core::profile::{Profile, Unit};
-use crashcheck_core::replay::{replay, ReplayError};
+use crashcheck_core::replay::{ReplayError, replay};
 use crashcheck_core::state::View;
 use crashcheck_core::subject::{Checked, Subject, Violation};
 use crashcheck_core::trace::{Cut, Ino, Op, Trace};
@@ -565,11 +565,7 @@ fn pooled(jobs: usize, first: u64, states: u64) -> (Counters, Vec<String>, Progr
         findings.extend(found.iter().map(|(id, _)| id.to_string()));
         assert!(found.iter().all(|(id, _)| id.run == number));
         counters.merge(&more);
-        if counters.distinct >= states {
-            ControlFlow::Break(())
-        } else {
-            ControlFlow::Continue(())
-        }
+        if counters.distinct >= states { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
     if progress.finished {
         // Run n extends run n - 1, so they share the crash states from before the last value.

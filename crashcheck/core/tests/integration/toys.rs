@@ -150,11 +150,7 @@ impl Toy {
         let valid = !self.right || record[..4] == checksum(&record[4..]).to_le_bytes();
         (v != 0 && valid).then(|| {
             let odd = record[4..].iter().any(|b| *b != v);
-            if odd {
-                1000
-            } else {
-                u32::from(v)
-            }
+            if odd { 1000 } else { u32::from(v) }
         })
     }
 
@@ -172,7 +168,7 @@ impl Toy {
             }
             Kind::Append => {
                 let log = disk.names["log"];
-                let records = disk.files[&log].chunks_exact(RECORD).map(|r| self.value_of(r));
+                let records = disk.files[&log].as_chunks::<RECORD>().0.iter().map(|r| self.value_of(r));
                 let last = records.take_while(Option::is_some).last().flatten().unwrap_or(0);
                 // Zero the tail, so that discarded records cannot reappear.
                 let end = RECORD * usize::try_from(last.min(20)).unwrap();
@@ -207,11 +203,7 @@ impl Subject for Toy {
         let (mut issued, mut acked) = (0, 0);
         for step in &run.trace.steps[..cut.steps] {
             let Op::Mark(mark) = step.op else { continue };
-            if mark % 2 == 0 {
-                issued = mark / 2
-            } else {
-                acked = mark / 2
-            }
+            if mark % 2 == 0 { issued = mark / 2 } else { acked = mark / 2 }
         }
         assert!(issued <= run.values);
         let (last, disk) = self.recover(image);

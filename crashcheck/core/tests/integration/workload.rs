@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use crashcheck_core::choices::Bounds;
 use crashcheck_core::disk::Disk;
 use crashcheck_core::oracle::Oracle;
-use crashcheck_core::workload::{fuzz, listing, search, Plan, Searched, Store, Tried};
+use crashcheck_core::workload::{Plan, Searched, Store, Tried, fuzz, listing, search};
 
 fn searched(plan: &Plan, mut run: impl FnMut(&[String]) -> Tried<u8>) -> Searched<u8> {
     search(plan, |program, _| Ok::<_, ()>(run(program))).unwrap()
@@ -18,8 +18,7 @@ fn short_programs_are_enumerated_once_each_shortest_first() {
         seen.push(program.join(", "));
         Tried::Passed(Vec::new())
     });
-    let all =
-        "|set k1 v1|reopen|set k1 v1, set k1 v2|set k1 v1, set k2 v2|set k1 v1, del k1|set k1 v1, reopen|\
+    let all = "|set k1 v1|reopen|set k1 v1, set k1 v2|set k1 v1, set k2 v2|set k1 v1, del k1|set k1 v1, reopen|\
                reopen, set k1 v2|reopen, reopen";
     assert_eq!((seen.join("|").as_str(), done.short, done.is_short_done), (all, 9, true));
 }

@@ -95,9 +95,11 @@ impl App {
 
 /// The dictionary in the first valid copy of the identity.
 fn dictionary(image: &Image) -> Option<Dictionary> {
-    image.read(identity::NAME)?.chunks_exact(SECOND_COPY).find_map(|copy| match identity::decode(copy) {
-        identity::Copy::Good { file, .. } => identity::dictionary(&file),
-        _ => None,
+    image.read(identity::NAME)?.as_chunks::<SECOND_COPY>().0.iter().find_map(|copy| {
+        match identity::decode(copy) {
+            identity::Copy::Good { file, .. } => identity::dictionary(&file),
+            _ => None,
+        }
     })
 }
 

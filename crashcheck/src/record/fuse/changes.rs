@@ -173,7 +173,7 @@ impl Recorder {
         let (node, fresh) = self.nodes.find(&parent, name)?;
         let above = parent.fd.metadata()?;
         let ours = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
-        let theirs = Some((req.uid(), req.gid())).filter(|theirs| *theirs != ours);
+        let theirs = req.uid().zip(req.gid()).filter(|theirs| *theirs != ours);
         let mode = mode.map(|mode| if fresh.is_dir() { mode | fresh.mode() & SETGID } else { mode });
         let gid = theirs.map(|(_, gid)| gid).filter(|_| above.mode() & SETGID == 0);
         node.set(mode, theirs.map(|(uid, _)| uid), gid)?;

@@ -314,7 +314,7 @@ fn module_data(file: &File) -> Option<(Image, Vec<u64>)> {
     // In a position-independent executable, a pointer may be zero in the file and have its value in a relocation.
     let relocations = elf.section_by_name(".rela.dyn").or_else(|| elf.section_by_name(".rela"));
     let relocations = relocations.and_then(|all| image.read(all.address(), all.size())).unwrap_or_default();
-    for relocation in relocations.chunks_exact(24) {
+    for relocation in relocations.as_chunks::<24>().0 {
         let index = word(relocation, 0)?.wrapping_sub(section.address()) / 8;
         let is_relative = matches!(
             u32::try_from(word(relocation, 8)?).map(object::elf::RelocationType),

@@ -9,8 +9,8 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
+use framehop::FrameAddress;
 use framehop::x86_64::{CacheX86_64, UnwindRegsX86_64, UnwinderX86_64};
-use framehop::{FrameAddress, MayAllocateDuringUnwind, Unwinder};
 
 use super::go::Caller;
 use super::interpreter::Interpreter;
@@ -27,8 +27,8 @@ const UNKNOWN: u64 = u64::MAX - 0xffff;
 pub(super) struct Process {
     /// Code, ascending.
     code: Vec<MappedCode>,
-    unwinder: UnwinderX86_64<Arc<[u8]>, MayAllocateDuringUnwind>,
-    cache: Box<CacheX86_64<MayAllocateDuringUnwind>>,
+    unwinder: UnwinderX86_64<Arc<[u8]>>,
+    cache: Box<CacheX86_64>,
     pub(super) interpreter: Option<Interpreter>,
 }
 
@@ -149,7 +149,7 @@ impl Process {
             next = regs;
             found = self.unwinder.unwind_frame(at, &mut next, &mut self.cache, &mut read);
         }
-        Some((found.ok()??, next))
+        Some((found.ok()??.address(), next))
     }
 
     /// Leaves a Go frame. Returns the return address and the caller's registers.

@@ -1,4 +1,4 @@
-//! Reads the frames of Node.js 18 to 24, using the constants that V8 exports for debuggers (`v8dbg_*`).
+//! Reads the frames of Node.js 18 to 26, using the constants that V8 exports for debuggers (`v8dbg_*`).
 //!
 //! Offsets that vary between versions are read from those constants; the fixed ones are verified against them. No
 //! object moves while the thread is blocked. Compiled functions have no line, and calls from the thread pool have no
@@ -109,10 +109,17 @@ impl V8 {
             object(frame, BYTECODE, memory).filter(|code| Some(*code) == object(shared, 8, memory))?;
         let instruction = (small(frame, INSTRUCTION, memory)? + 1).checked_sub(self.instructions)?;
         let table = object(bytecode, self.positions, memory)?;
-        let mut table = memory.bytes(table, BODY, small(table, 8, memory)?)?.into_iter();
+        let table = memory.bytes(table, BODY, small(table, 8, memory)?)?;
+        // The first entry is that of the function itself, so it shows whether steps have the second flag of Node.js 26.
+        let more_flags = match table.first()? {
+            1 => 0,
+            2 => 1,
+            _ => return None,
+        };
+        let mut table = table.into_iter();
         let (mut at, mut position) = (0_u64, 0_u64);
         while let Some((step, _)) = varint(&mut table, 7) {
-            at = at.checked_add(step)?;
+            at = at.checked_add(step >> more_flags)?;
             // The table begins one before the first instruction.
             if at > instruction + 1 {
                 break;

@@ -60,7 +60,7 @@ impl Third {
 impl Server for Third {
     fn answer(&self, call: Call, body: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>>> {
         Box::pin(async move {
-            let chunk = Some(body.len()).filter(|_| matches!(call, Call::Transfer));
+            let chunk = matches!(call, Call::Transfer).then_some(body.len());
             let third = peer(3);
             let count = async {
                 // Lets the call start, so that a kill interrupts it.

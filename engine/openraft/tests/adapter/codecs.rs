@@ -15,7 +15,7 @@ impl<E: Serialize + DeserializeOwned> Codec<E> for Postcard {
     }
 
     fn encode(&self, entry: &E) -> io::Result<Vec<u8>> {
-        postcard::to_stdvec(entry).map_err(io::Error::other)
+        postcard::to_vec(entry).map_err(io::Error::other)
     }
 
     fn decode(&self, bytes: &[u8]) -> io::Result<E> {

@@ -274,7 +274,7 @@ async fn each_call_waits_for_a_free_descriptor() {
     store.vfs.fail(EMFILE, move |call| {
         let opens = matches!(call.kind, CallKind::Open | CallKind::Create);
         let one_less = |left: u64| left.checked_sub(1).filter(|_| opens);
-        failures.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less).is_ok()
+        failures.try_update(Ordering::Relaxed, Ordering::Relaxed, one_less).is_ok()
     });
     let rearm = || assert_eq!(armed.swap(2, Ordering::Relaxed), 0, "the call opened no file");
     rearm();

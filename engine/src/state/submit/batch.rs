@@ -50,14 +50,14 @@ impl Op {
 }
 
 /// A batch with a single operation needs no allocation.
-type Ops = [(GroupId, Op); 1];
+type Ops = SmallVec<(GroupId, Op), 1>;
 
 /// An atomic batch of operations on any number of groups: after a crash, either all of them are present or none is.
 ///
 /// The operations are validated and applied in order by [`Engine::write`](crate::Engine::write).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteBatch {
-    pub(super) ops: SmallVec<Ops>,
+    pub(super) ops: Ops,
     weight: BatchSize,
     /// Whether the entries are in their stored form. Only a batch that the engine owns can have this set.
     is_encoded: bool,
@@ -207,7 +207,7 @@ impl WriteBatch {
         later
     }
 
-    fn of(ops: SmallVec<Ops>, BatchSize { is_urgent, is_divisible, .. }: BatchSize) -> Self {
+    fn of(ops: Ops, BatchSize { is_urgent, is_divisible, .. }: BatchSize) -> Self {
         let mut weight = BatchSize { is_urgent, is_divisible, ..BatchSize::default() };
         ops.iter().for_each(|(_, op)| weight.add(op));
         Self { ops, weight, is_encoded: false }

@@ -147,9 +147,11 @@ fn identity_in(dir: &DirHandle) -> io::Result<Option<Identity>> {
     };
     let mut bytes = Vec::new();
     file.take(identity::FILE_LEN as u64).read_to_end(&mut bytes)?;
-    Ok(bytes.chunks_exact(identity::SECOND_COPY).find_map(|copy| match identity::decode(copy) {
-        identity::Copy::Good { shape, .. } => Some(shape.identity),
-        _ => None,
+    Ok(bytes.as_chunks::<{ identity::SECOND_COPY }>().0.iter().find_map(|copy| {
+        match identity::decode(copy) {
+            identity::Copy::Good { shape, .. } => Some(shape.identity),
+            _ => None,
+        }
     }))
 }
 

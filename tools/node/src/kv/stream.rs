@@ -2,9 +2,12 @@
 //!
 //! The bytes are postcard's encoding of the map's fields in order, which must never change.
 
+use std::convert::Infallible;
 use std::io::{self, Read, Write};
 
-use serde::{Serialize, Serializer};
+use postcard::de_flavors::Flavor;
+use postcard::{DecodeError, Deserializer, DeserializerError};
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::{Map, Record};
 use crate::admission::MAX_REQUEST_BYTES;
@@ -18,39 +21,62 @@ impl Serialize for Slice<'_> {
     }
 }
 
-/// Keeps the error of a read, which postcard reports as the end of the data.
-struct Watched<R> {
-    input: R,
-    error: Option<io::Error>,
+/// Lets postcard decode from a reader. Byte strings are borrowed from `scratch`, which bounds their total length.
+struct Input<'a, R> {
+    reader: R,
+    scratch: &'a mut [u8],
 }
 
-impl<R: Read> Read for Watched<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.input.read(buffer).map_err(|error| self.error.insert(error).kind().into())
+impl<'a, R: Read> Flavor<'a> for Input<'a, R> {
+    type Remainder = ();
+    type PopError = io::Error;
+    type FinalizeError = Infallible;
+
+    fn pop(&mut self) -> io::Result<u8> {
+        let mut byte = [0];
+        self.reader.read_exact(&mut byte)?;
+        Ok(byte[0])
+    }
+
+    fn try_take_n(&mut self, len: usize) -> io::Result<&'a [u8]> {
+        let too_long = || io::Error::new(io::ErrorKind::InvalidData, "a record is longer than any request");
+        let bytes = self.scratch.split_off_mut(..len).ok_or_else(too_long)?;
+        self.reader.read_exact(bytes)?;
+        Ok(bytes)
+    }
+
+    fn finalize(self) -> Result<(), Infallible> {
+        Ok(())
     }
 }
 
+fn read<'a, T: Deserialize<'a>>(reader: impl Read, scratch: &'a mut [u8]) -> io::Result<T> {
+    T::deserialize(&mut Deserializer::from_flavor(Input { reader, scratch })).map_err(|error| match error {
+        DeserializerError::Decode(DecodeError::Pop(cause)) => cause,
+        other => io::Error::new(io::ErrorKind::InvalidData, other),
+    })
+}
+
+fn write(out: &mut impl Write, value: &impl Serialize) -> io::Result<()> {
+    out.write_all(&postcard::to_vec(value).map_err(io::Error::other)?)
+}
+
 impl Map {
-    pub(crate) fn write_to(&self, out: &mut impl Write) -> postcard::Result<()> {
-        postcard::to_io(&(self.changes, self.bytes, self.records.len()), &mut *out)?;
+    pub(crate) fn write_to(&self, out: &mut impl Write) -> io::Result<()> {
+        write(out, &(self.changes, self.bytes, self.records.len()))?;
         self.records.iter().try_for_each(|(key, Record { created, modified, version, value })| {
-            postcard::to_io(&(Slice(key), created, modified, version, Slice(value)), &mut *out).map(drop)
+            write(out, &(Slice(key), created, modified, version, Slice(value)))
         })
     }
 
     pub(crate) fn read_from(input: &mut impl Read) -> io::Result<Self> {
-        let mut input = Watched { input, error: None };
-        Self::decode_from(&mut input).map_err(|e| input.error.unwrap_or_else(|| io::Error::other(e)))
-    }
-
-    fn decode_from(input: &mut impl Read) -> postcard::Result<Self> {
         // A key and its value came in one request.
-        let mut buffer = vec![0; MAX_REQUEST_BYTES];
-        let (changes, bytes, count): (_, _, usize) = postcard::from_io((&mut *input, &mut buffer))?.0;
+        let mut scratch = vec![0; MAX_REQUEST_BYTES];
+        let (changes, bytes, count): (_, _, usize) = read(&mut *input, &mut scratch)?;
         let mut map = Self { changes, bytes, ..Self::default() };
         for _ in 0..count {
             let (key, created, modified, version, value): (&[u8], _, _, _, &[u8]) =
-                postcard::from_io((&mut *input, &mut buffer))?.0;
+                read(&mut *input, &mut scratch)?;
             map.records.insert(key.into(), Record { created, modified, version, value: value.into() });
         }
         Ok(map)

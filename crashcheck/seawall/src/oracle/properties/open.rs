@@ -163,7 +163,7 @@ fn find_version(
     let seen = without_cut(open.outline.clone());
     let matches = |version: &VersionId| without_cut(outline_of(ledger.state(*version))).admits(&seen);
     // A batch can replace entries without changing the outline, but not without advancing the position.
-    let unmoved = Some(ledger.store.acked).filter(|_| open.report.position == ledger.store.position);
+    let unmoved = (open.report.position == ledger.store.position).then_some(ledger.store.acked);
     let mut candidates =
         unmoved.into_iter().chain(ledger.past()).chain(ledger.all()).filter(matches).peekable();
     let is_expected = open.chosen.is_none()

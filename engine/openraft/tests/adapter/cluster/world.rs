@@ -43,7 +43,7 @@ pub(crate) struct World {
 
 /// Does the work of the engines' background threads, after random delays in simulated time.
 async fn drive(engines: Engines, history: History) {
-    for tick in 0u64.. {
+    for tick in 0..u64::MAX {
         sleep(Duration::from_millis(history.random(2..9))).await;
         for engine in lock(&engines).values().filter(|_| !history.one_in(4)) {
             flush(engine);

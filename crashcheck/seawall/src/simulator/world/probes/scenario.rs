@@ -184,7 +184,7 @@ impl Running<'_> {
             }
             _ => !matches!(step, Step::Scrub | Step::Checkpoint { .. }),
         };
-        let changed = Some(group).filter(|_| !matches!(step, Step::Seal | Step::Run(_)));
+        let changed = (!matches!(step, Step::Seal | Step::Run(_))).then_some(group);
         match reader.filter(|_| allows_reader) {
             Some(reader) => self.overlapped(reader, changed, |running| running.step(group, step))?,
             None => self.step(group, step)?,
