@@ -146,8 +146,8 @@ pub trait Vfs: Clone + Send + Sync + 'static {
     /// An open file handle.
     type File: File;
 
-    /// Larger frames are written in pieces of about this many bytes, so that writeback of one overlaps with writing the
-    /// next.
+    /// Larger frames are written in pieces of about this many bytes, or of 256 KiB if that is less, so that writeback of one
+    /// overlaps with writing the next.
     const PIECE: usize;
 
     /// The maximum number of sealed segments that are kept open for reading. Zero counts as one. On Linux, it is
@@ -418,7 +418,7 @@ pub fn write_slices_at<V: Vfs>(file: &V::File, slices: &mut [IoSlice<'_>], offse
     write::write_slices_at(file, slices, offset)
 }
 
-/// Writes `parts` consecutively, about [`Vfs::PIECE`] bytes per call, and starts writeback of each large piece.
+/// Writes `parts` consecutively, in pieces as [`Vfs::PIECE`] describes, and starts writeback of each but the last.
 #[track_caller]
 #[doc(hidden)]
 pub fn write_parts_at<'p, V: Vfs>(

@@ -39,10 +39,14 @@ pub(crate) fn write_slices_at(
     Ok(())
 }
 
-/// The smallest write for which starting writeback early saves more than the extra system call costs.
-const WORTH_A_HINT: usize = 32 << 10;
+/// The disk writes one piece while the next is copied. Shorter pieces gain no more, and need more system calls.
+const MAX_PIECE_BYTES: usize = 256 << 10;
 
-/// Writes `parts` consecutively, about `piece_bytes` per call, and starts writeback of each large piece.
+/// Writes `parts` consecutively, about `piece_bytes` per call, and starts writeback of each piece but the last, which the
+/// caller is about to sync.
+///
+/// Pieces end at multiples of their length in the file. If two shared a page, the second would dirty it during its writeback,
+/// and the fsync would have to wait for that and then write the page again.
 #[track_caller]
 pub(crate) fn write_parts_at<'p>(
     file: &dyn File,
@@ -50,24 +54,63 @@ pub(crate) fn write_parts_at<'p>(
     mut offset: u64,
     piece_bytes: usize,
 ) -> io::Result<()> {
-    let mut parts = parts.into_iter();
+    let piece_bytes = piece_bytes.clamp(1, MAX_PIECE_BYTES) as u64;
+    // The first piece has at least half the length, so that a short write stays whole.
+    let mut end = (offset + piece_bytes.div_ceil(2)).next_multiple_of(piece_bytes);
+    let mut room = (end - offset) as usize;
     let mut piece = SmallVec::<IoSlice<'_>, 1>::new();
-    loop {
-        let mut len = 0;
-        while len < piece_bytes
-            && let Some(part) = parts.next()
-        {
-            len += part.len();
-            piece.push(IoSlice::new(part));
+    for mut part in parts {
+        while part.len() > room {
+            let (head, rest) = part.split_at(room);
+            piece.push(IoSlice::new(head));
+            write_slices_at(file, &mut piece, offset)?;
+            file.begin_sync(offset, end - offset);
+            piece.clear();
+            part = rest;
+            offset = end;
+            end += piece_bytes;
+            room = piece_bytes as usize;
         }
-        if len == 0 {
-            return Ok(());
-        }
-        write_slices_at(file, &mut piece, offset)?;
-        if len >= WORTH_A_HINT {
-            file.begin_sync(offset, len as u64);
-        }
-        offset += len as u64;
-        piece.clear();
+        piece.push(IoSlice::new(part));
+        room -= part.len();
+    }
+    write_slices_at(file, &mut piece, offset)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Arc, Mutex};
+
+    use super::*;
+    use crate::vfs::Vfs;
+    use crate::vfs::mem::{CallKind, MemVfs};
+
+    /// Writes parts of these lengths in pieces of 100 bytes, and compares the lengths of the calls. `MemVfs` makes one
+    /// call for each slice of a piece.
+    #[track_caller]
+    fn check(offset: u64, lengths: &[usize], expected: &[usize]) {
+        let vfs = MemVfs::new();
+        let file = vfs.create("file").unwrap();
+        let calls = Arc::new(Mutex::new(Vec::new()));
+        let seen = calls.clone();
+        vfs.set_faults(Some(Arc::new(move |call| {
+            seen.lock().unwrap().extend((call.kind == CallKind::Write).then_some(call.bytes));
+            None
+        })));
+        let bytes = Vec::from_iter((1..=250).cycle().take(lengths.iter().sum()));
+        let mut rest = &bytes[..];
+        write_parts_at(&file, lengths.iter().map(|len| rest.split_off(..*len).unwrap()), offset, 100)
+            .unwrap();
+        assert_eq!(*calls.lock().unwrap(), expected);
+        assert_eq!(vfs.read("file").unwrap()[offset as usize..], bytes);
+    }
+
+    #[test]
+    fn pieces_end_at_multiples_of_their_length() {
+        check(0, &[100], &[100]);
+        check(0, &[100, 0, 1], &[100, 1]);
+        check(30, &[5, 290, 7], &[5, 65, 100, 100, 25, 7]);
+        check(70, &[60], &[60]);
+        check(70, &[210], &[130, 80]);
     }
 }
