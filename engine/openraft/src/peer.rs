@@ -7,10 +7,12 @@ mod repair;
 
 use std::fmt::Display;
 use std::io;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
 
-use seawall::replica::supervised::{ENTRY_BUDGET_BYTES, Window, raw, retained_entries};
+use seawall::replica::supervised::{
+    ENTRY_BUDGET_BYTES, Window, deferred, is_driven_by_caller, raw, retained_entries,
+};
 use seawall::vfs::Vfs;
 use seawall::{Digest, Entry, Index, SnapshotReceiver};
 use serde::de::DeserializeOwned;
@@ -25,6 +27,17 @@ pub(crate) use remote::Remote;
 /// How often, and at what interval, a peer is asked for an entry that it does not yet know to be committed.
 const POLLS: u32 = 500;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Many groups take each step of their catch-up together, once in this period.
+const REJOIN_PERIOD: Duration = Duration::from_millis(100);
+
+/// When a catch-up takes its next step.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Pace {
+    /// An application may let its groups rejoin one after the other, and they would then only wait.
+    AtOnce,
+    /// Supervisors run concurrently.
+    WithOtherGroups,
+}
 
 /// What the sender of a request understands.
 #[derive(Clone, Copy, PartialEq)]
@@ -79,9 +92,14 @@ impl<V: Vfs> Group<V> {
     }
 
     /// Has the peer commit each rejoin token, and fetches the log up to it.
-    pub(crate) async fn rejoin<T: Types>(self: &Arc<Self>, mut peer: impl Transport) -> io::Result<()> {
+    pub(crate) async fn rejoin<T: Types>(
+        self: &Arc<Self>,
+        mut peer: impl Transport,
+        pace: Pace,
+    ) -> io::Result<()> {
         let token = || self.engine.rejoin_token(self.id).map_err(io_error);
         while let Some(current) = token()? {
+            self.await_other_groups(pace).await;
             let (index, _): (u64, _) = self.ask(&mut peer, Pull::Commit(current.clone())).await?;
             self.check_last_entry::<T>(&mut peer).await?;
             let mut skipped = self.restore_snapshot::<T>(&mut peer).await?;
@@ -93,10 +111,29 @@ impl<V: Vfs> Group<V> {
                 );
                 return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
             } else if token()?.is_none() {
-                self.sync().await?;
+                self.await_other_groups(pace).await;
+                return self.sync().await;
             }
         }
+        // An earlier call may have been cancelled before its fsync.
+        let status = self.engine.group(self.id).map_err(io_error)?;
+        if status.durable_last < status.last.index {
+            self.sync().await?;
+        }
         Ok(())
+    }
+
+    /// In a store with many groups, waits for a moment at which all that are rejoining go on. Their tokens then share the peers'
+    /// fsyncs, and their entries share this node's.
+    async fn await_other_groups(&self, pace: Pace) {
+        static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+        let engine = raw(&self.engine);
+        if pace == Pace::WithOtherGroups && deferred::has_many_groups(engine) && !is_driven_by_caller(engine)
+        {
+            let into_period =
+                Duration::from_nanos_u128(ORIGIN.elapsed().as_nanos() % REJOIN_PERIOD.as_nanos());
+            tokio::time::sleep(REJOIN_PERIOD - into_period).await;
+        }
     }
 
     /// Fetches the committed entries below `end` that continue this log, from a peer that need not be running. Durable on return.

@@ -78,7 +78,7 @@ macro_rules! define_log {
             /// If the transport, the peer or a write fails, if the peer belongs to another cluster or group, or if an entry might
             /// not arrive unchanged. Call it again, with any peer, to resume.
             pub async fn rejoin(&self, peer: impl Transport) -> io::Result<()> {
-                self.group.rejoin::<Of<C>>(peer).await
+                self.group.rejoin::<Of<C>>(peer, crate::peer::Pace::AtOnce).await
             }
 
             /// Repairs all [known corruption](Log::lost) from a peer, which answers with [`Log::serve`]. The group's Raft must not

@@ -9,7 +9,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use seawall::GroupStatus;
-use seawall::replica::supervised::{Directive, Library, Outcome, STALL_TIMEOUT, Step, Supervised};
+use seawall::replica::supervised::{
+    Directive, Library, Outcome, STALL_TIMEOUT, Step, Supervised, deferred, raw,
+};
 use seawall::replica::{Fault, RawReplica, Role};
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
@@ -96,6 +98,10 @@ struct Progress {
     /// The last step has allowed the next one to follow at once.
     is_hurried: bool,
     has_verified_snapshot: bool,
+    /// A catch-up has ended since Raft was last about to start.
+    has_caught_up: bool,
+    /// Only the fsync of that catch-up has kept Raft from starting.
+    is_awaiting_fsync: bool,
     /// A step has seen a `RawNode`.
     has_run: bool,
 }
@@ -180,8 +186,9 @@ impl<V: Vfs> Supervisor<V> {
                         if reason != logged {
                             tracing::warn!(group, "Raft cannot start yet: {reason}");
                         }
-                        // This wait has its own limit.
-                        if matches!(wait, Wait::CutWrite { .. }) {
+                        // These waits have their own limits.
+                        let is_awaiting_fsync = std::mem::take(&mut supervisor.progress().is_awaiting_fsync);
+                        if is_awaiting_fsync || matches!(wait, Wait::CutWrite { .. }) {
                             fruitless_steps = 0;
                         }
                         pending.push((supervisor, reason));
@@ -374,6 +381,9 @@ impl<V: Vfs> Supervisor<V> {
             self.group.allow_replay(self.core.is_replaying());
         }
         Ok(match directive {
+            Directive::Start if self.leaves_fsync_to_store(progress) => Action::Wait(Wait::CatchingUp {
+                answered: self.core.peers().iter().map(|it| it.node).collect(),
+            }),
             Directive::Start => match self.before_start(progress) {
                 Ok(()) => Action::Start,
                 Err(error) => self.core.check().map(|()| Action::Wait(Wait::Failed(error)))?,
@@ -385,6 +395,15 @@ impl<V: Vfs> Supervisor<V> {
             Directive::Save => Action::Snapshot,
             Directive::Stop => Action::Stop,
         })
+    }
+
+    /// Whether to start in the next step, by which the store will have synced the catch-up together with those of other groups.
+    /// They are stepped one after the other, so a start now would cost an fsync for each.
+    fn leaves_fsync_to_store(&self, progress: &mut Progress) -> bool {
+        progress.is_awaiting_fsync = std::mem::take(&mut progress.has_caught_up)
+            && deferred::has_many_groups(raw(&self.group.engine))
+            && !self.core.is_log_durable();
+        progress.is_awaiting_fsync
     }
 
     fn before_start(&self, progress: &Progress) -> raft::Result<()> {

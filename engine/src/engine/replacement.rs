@@ -99,8 +99,13 @@ impl RawEngine {
             }
             end.vote(group, vote);
         }
+        let has_many_groups = !self.has_few_groups();
         for entry in earlier {
-            drop(self.write_timeout(batch_of(entry), Duration::MAX)?);
+            let ticket = self.write_timeout(batch_of(entry), Duration::MAX)?;
+            // A ticket that is dropped starts an fsync at once, which would be one for each group.
+            if has_many_groups {
+                ticket.defer();
+            }
         }
         let retained = self.shared.segments.catalog().retained.segments_only_for(group);
         let ticket = self.write_timeout(end, Duration::MAX)?;

@@ -12,6 +12,7 @@ use seawall_format::types::{Digest, GroupId, Incarnation, Index, LogId, Position
 
 use super::RawEngine;
 use crate::commit::{RawTicket, State};
+use crate::failpoints::capacity;
 use crate::metadata::audit_log::{Act, CUT_CONFIRMED, CUT_POSSIBLE, Event};
 use crate::metadata::peer_files::PeerFiles;
 use crate::recovery::HISTORY_KEY;
@@ -94,6 +95,17 @@ impl RawEngine {
         self.await_durable(&self.write_timeout(WriteBatch::new(), Duration::MAX)?)
     }
 
+    /// Whether a group exists, and its entries and the snapshot that they continue are durable.
+    pub(crate) fn is_log_durable(&self, group: GroupId) -> bool {
+        self.shared.queue.read(|state| {
+            let durable = state.frames.durable;
+            state.groups.get(group).is_some_and(|group| {
+                group.durable_last(durable) == group.state.last.index
+                    && group.state.snapshot.is_none_or(|(position, _)| position <= durable)
+            })
+        })
+    }
+
     pub(crate) fn is_driven_by_caller(&self) -> bool {
         self.shared.options.driver == Driver::Caller
     }
@@ -103,7 +115,7 @@ impl RawEngine {
     }
 
     pub(crate) fn has_few_groups(&self) -> bool {
-        self.shared.queue.read(|state| state.groups.len()) <= FEW_GROUPS
+        self.shared.queue.read(|state| state.groups.len()) <= capacity("few groups", 0..=FEW_GROUPS)
     }
 
     /// Waits for a write, unless it can share its fsync with the same write of many other groups.
@@ -274,5 +286,33 @@ impl RawEngine {
         let listed = |hash: Digest| reader.chunks().iter().find(|part| part.hash == hash).copied();
         let raw = wire::raw_chunk(sent, listed).map_err(|refusal| Error::Transfer { group, refusal })?;
         self.repair_chunk(group, &raw)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::vfs::mem::MemVfs;
+    use crate::{CreateOptions, Engine, Entry, Options};
+
+    #[test]
+    fn a_log_is_not_durable_before_its_snapshot_and_its_entries() {
+        let vfs = MemVfs::new();
+        let group = GroupId(1);
+        Engine::create_in(&vfs, &CreateOptions::new(1, 1)).unwrap();
+        let (engine, _) =
+            Engine::open_in(vfs, Options { driver: Driver::Caller, ..Options::default() }).unwrap();
+        assert!(!engine.raw.is_log_durable(group));
+        engine.create_group(group).unwrap();
+        let mut snapshot = WriteBatch::new();
+        snapshot.external_snapshot(group, LogId::new(5, 1), Digest([1; 32])).compact_prefix(group, Index(5));
+        let mut entry = WriteBatch::new();
+        entry.append(group, Entry::command(6, 1, *b"six"));
+        for batch in [snapshot, entry] {
+            engine.write(batch).unwrap().defer();
+            assert!(!engine.raw.is_log_durable(group));
+            engine.raw.sync_submitted().unwrap();
+            assert!(engine.raw.is_log_durable(group));
+        }
     }
 }

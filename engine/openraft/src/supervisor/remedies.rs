@@ -14,7 +14,7 @@ use super::handle::Handle;
 use super::state::Shared;
 use crate::entries::Types;
 use crate::group::{Group, Id, encode_id, io_error};
-use crate::peer::Remote;
+use crate::peer::{Pace, Remote};
 use crate::shipment::Purpose;
 use crate::transport::Pull;
 use crate::{Transport, node_number};
@@ -107,7 +107,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             Remedy::CatchUp { peer } => match self.core.summary_of(peer) {
                 // Only a leader can commit the tokens.
                 None | Some(Summary { role: Role::Leader, .. }) => {
-                    group.rejoin::<R::Types>(self.link(peer, call)?).await?;
+                    group.rejoin::<R::Types>(self.link(peer, call)?, Pace::WithOtherGroups).await?;
                     tracing::info!(group = group.id.0, from = peer, "caught up");
                     self.state().status.catch_ups += 1;
                 }

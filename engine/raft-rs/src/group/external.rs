@@ -19,6 +19,7 @@ use std::time::Duration;
 use raft::eraftpb::Snapshot;
 use raft::{Result, StorageError};
 use seawall::replica::supervised::rewind_snapshot;
+use seawall::replica::supervised::{deferred, raw};
 use seawall::vfs::Vfs;
 use seawall::{Digest, Error, GroupStatus, Index, LogId, Lost, SnapshotOwner, Ticket, WriteBatch};
 
@@ -137,11 +138,19 @@ impl<V: Vfs> Group<V> {
         // Whatever the engine would refuse in step 3 must be refused before the state machine is replaced.
         self.check_installable(LogId::new(metadata.index, metadata.term))?;
         // A snapshot for a repair may be older than the state machine, which must not fall behind its stored index.
-        if self.stored(APPLIED)?.is_none_or(|applied| applied.index <= metadata.index) {
-            let mut batch = self.batch();
-            batch.put_record(self.id, INSTALLING, install.encode());
-            check_durable(self.submit(batch)?.wait())?;
-            application.install(snapshot)?;
+        if self.stored(APPLIED)?.is_some_and(|applied| applied.index > metadata.index) {
+            return self.switch_log(&install);
+        }
+        let mut batch = self.batch();
+        batch.put_record(self.id, INSTALLING, install.encode());
+        check_durable(self.submit(batch)?.wait())?;
+        application.install(snapshot)?;
+        let status = self.status()?;
+        let begins_catch_up = status.recovering && status.last.index == Index(0);
+        if begins_catch_up && deferred::has_many_groups(raw(&self.engine)) {
+            // After a crash the record finishes the install, so the switch can share the fsync of the next group's record.
+            self.submit(self.switch_batch(&install)?)?.defer();
+            return Ok(());
         }
         self.switch_log(&install)
     }
@@ -250,6 +259,12 @@ impl<V: Vfs> Group<V> {
 
     /// Makes the log start after a snapshot. Later entries are kept if the log has the snapshot's last entry.
     fn switch_log(&self, install: &Install) -> Result<()> {
+        check_durable(self.submit(self.switch_batch(install)?)?.wait())?;
+        // This writes nothing, but recycles the segments that are no longer needed.
+        self.compact_log(Index(install.applied.index))
+    }
+
+    fn switch_batch(&self, install: &Install) -> Result<WriteBatch> {
         let (id, mut batch) = (LogId::new(install.applied.index, install.term), self.batch());
         // Deleting first leaves room for the pointer's record, whatever the application's records take.
         batch.delete_record(self.id, INSTALLING);
@@ -258,9 +273,7 @@ impl<V: Vfs> Group<V> {
         }
         self.add_pointer(&mut batch, id, &install.applied);
         batch.compact_prefix(self.id, id.index).commit(self.id, id.index.max(self.status()?.commit));
-        check_durable(self.submit(batch)?.wait())?;
-        // This writes nothing, but recycles the segments that are no longer needed.
-        self.compact_log(id.index)
+        Ok(batch)
     }
 
     fn add_pointer(&self, batch: &mut WriteBatch, id: LogId, applied: &Applied) {

@@ -60,6 +60,10 @@ impl<V: Vfs> Storage for Group<V> {
             return Err(failed(seawall::Error::Recovering { group: self.id }));
         }
         self.check_not_installing()?;
+        // A catch-up may have deferred its fsync, and Raft acknowledges the log that it starts with.
+        if status.durable_last < status.last.index {
+            self.sync()?;
+        }
         // Raft panics without this term, which is unavailable if a `catch_up` has poisoned the engine.
         self.term(status.last.index.0)?;
         let mut hard = HardState::default();

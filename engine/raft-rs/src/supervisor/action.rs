@@ -74,7 +74,8 @@ pub enum Wait {
         /// The peers that answered.
         answered: Vec<u64>,
     },
-    /// This replacement needs a quorum of the other members to commit its token, or a peer to save a snapshot.
+    /// This replacement needs a quorum of the other members to commit its token, or a peer to save a snapshot. In a
+    /// store with many groups, it then waits one more step for an fsync that they share.
     CatchingUp {
         /// The peers that answered.
         answered: Vec<u64>,

@@ -103,14 +103,15 @@ impl<V: Vfs> Supervisor<V> {
     pub(super) fn store_committed(&self, entries: &[seawall::Entry]) -> Result<u64> {
         let group = &self.group;
         let vote = |entry: &seawall::Entry| Vote::new(entry.id.term.0, 0, []);
-        deferred::catch_up(raw(&group.engine), group.id, entries, &|at| &entries[at].data, &vote)
-            .map_err(failed)?;
-        let status = group.status()?;
-        // Raft assumes that the log it starts with is durable.
-        if !status.recovering {
-            group.sync()?;
-        }
-        Ok(status.last.index.0 + 1)
+        deferred::catch_up_before_start(
+            raw(&group.engine),
+            group.id,
+            entries,
+            &|at| &entries[at].data,
+            &vote,
+        )
+        .map_err(failed)?;
+        Ok(group.status()?.last.index.0 + 1)
     }
 
     /// Whether the state from which the log continues is known to exist. A restore drops the records that describe a state of the
@@ -138,7 +139,11 @@ impl<V: Vfs> Session<'_, V> {
             }
             Remedy::FetchSnapshot { peer, min_index } => self.fetch_snapshot(peer, min_index, progress),
             Remedy::DropSnapshot => supervisor.compact_applied().map(finished),
-            Remedy::CatchUp { peer } => self.catch_up(peer, progress),
+            Remedy::CatchUp { peer } => {
+                let outcome = self.catch_up(peer, progress)?;
+                progress.has_caught_up = !supervisor.group.status()?.recovering;
+                Ok(outcome)
+            }
             Remedy::CommitToken { peer } => self.commit_token(peer).map(finished),
             // An entry has only one encoding.
             Remedy::Ask(_, Task::ReplaceEntries) => Ok(Outcome::Finished),

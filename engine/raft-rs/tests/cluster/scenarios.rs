@@ -20,6 +20,7 @@ mod ctrl;
 mod forks;
 mod founding;
 mod many_groups;
+mod many_replacements;
 mod peers;
 mod repair;
 mod stores;

@@ -125,13 +125,22 @@ impl Supervised {
         if is_due { engine.record_possible_cut() } else { Ok(()) }
     }
 
-    /// Stores what the peers have shown to be committed, and records in the audit log what has become of a cut write. Call it
-    /// before Raft starts. Touches the disk.
+    /// Whether the group's entries and its snapshot are durable.
+    pub fn is_log_durable(&self) -> bool {
+        self.replica.engine.is_log_durable(self.replica.log)
+    }
+
+    /// Makes the log durable, stores what the peers have shown to be committed, and records in the audit log what has become of a
+    /// cut write. Call it before Raft starts. Touches the disk.
     pub fn record_start(&self) -> Result<()> {
         let engine = &self.replica.engine;
         lock(&self.state).unattended = Some(Stopwatch::start());
         self.log_unheard();
         let status = engine.group(self.replica.log)?;
+        // A catch-up may have deferred its fsync, and Raft acknowledges the log that it starts with without another write.
+        if !self.is_log_durable() {
+            engine.sync_submitted()?;
+        }
         let commit = Index(lock(&self.state).core.raise_commit(0)).min(status.last.index);
         if commit > status.commit.max(status.purged.index) {
             let mut batch = WriteBatch::new();
