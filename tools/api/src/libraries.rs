@@ -49,6 +49,25 @@ const RENAMED: &[(&str, &str)] = &[
     ("seawall::restore::founding::Founding", "seawall::handles::restore::Founding"),
 ];
 
+/// Where the standard library defined these items when the releases were listed, and where it does now.
+const MOVED: &[(&str, &str)] = &[
+    ("std::io::error::", "core::io::error::"),
+    ("std::io::BufRead", "alloc::io::buf_read::BufRead"),
+    ("std::io::IoSlice", "core::io::io_slice::IoSlice"),
+    ("std::io::Read", "alloc::io::read::Read"),
+    ("std::io::Seek", "core::io::seek::Seek"),
+    ("std::io::Write", "core::io::write::Write"),
+];
+
+/// The methods that `derive` writes. The releases' listings have the type's path where these have `Self`.
+const DERIVED: &[&str] = &[
+    "clone(&self) -> Self",
+    "cmp(&self, &Self) -> core::cmp::Ordering",
+    "default() -> Self",
+    "eq(&self, &Self) -> bool",
+    "partial_cmp(&self, &Self) -> core::option::Option<core::cmp::Ordering>",
+];
+
 /// Separates an item from its members.
 const MEMBERS: &str = " => ";
 
@@ -130,7 +149,10 @@ impl Libraries {
             let now = self.listings.iter().find(|(library, _)| file.ends_with(format!("{library}.txt")));
             let now = now.map_or("", |(_, listing)| listing);
             let released = with_current_names(&read(&file)?);
-            let gone = only_in(&released, now).filter(|line| !hidden::is_checked_by_test(line));
+            let lines: BTreeSet<&str> = now.lines().collect();
+            let is_derived = |line: &str| as_derived(line).is_some_and(|line| lines.contains(&*line));
+            let gone =
+                only_in(&released, now).filter(|line| !is_derived(line) && !hidden::is_checked_by_test(line));
             differences.extend(gone.map(|line| format!("had: {line}")));
         }
         Ok(differences)
@@ -151,7 +173,14 @@ impl Libraries {
 }
 
 fn with_current_names(released: &str) -> String {
-    RENAMED.iter().fold(released.to_owned(), |text, (old, new)| text.replace(old, new))
+    RENAMED.iter().chain(MOVED).fold(released.to_owned(), |text, (old, new)| text.replace(old, new))
+}
+
+/// How a released method is listed now if it is derived. The line of its `impl` is compared too, and decides the signature.
+fn as_derived(released: &str) -> Option<String> {
+    let (owner, name) = released.split_once('(')?.0.rsplit_once("::")?;
+    let method = DERIVED.iter().find(|method| method.split('(').next() == Some(name))?;
+    Some(format!("{owner}::{method}"))
 }
 
 /// The items of one listing that another lacks.
