@@ -208,7 +208,7 @@ fn busy() -> Arc<()> {
 }
 
 /// Opens a store for the steady state, and writes to it for `milliseconds`.
-pub(crate) fn warmed_up(
+fn warmed_up(
     engine: &str,
     workload: &Workload,
     executable: &Path,

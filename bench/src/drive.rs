@@ -64,7 +64,7 @@ impl Run {
     ) -> Self {
         let callers = match workload.shape {
             Shape::Callers(callers) => callers as u64,
-            Shape::Deep(_) => 1,
+            Shape::Deep(_) | Shape::Paced(_) | Shape::Load => 1,
         };
         let groups = |caller| if workload.groups > 1 { (0..workload.groups).collect() } else { vec![caller] };
         let callers =
@@ -80,7 +80,8 @@ impl Run {
     /// Drives the workload until the limit is reached, at least one batch for each caller.
     pub fn go(&self, limit: Limit) -> anyhow::Result<Sample> {
         match self.workload.shape {
-            Shape::Callers(_) => self.callers(limit),
+            Shape::Callers(_) | Shape::Paced(_) => self.callers(limit),
+            Shape::Load => self.load(limit),
             Shape::Deep(depth) => self.deep(depth, limit),
         }
     }
@@ -108,6 +109,10 @@ impl Run {
                 self.subject.append(&self.batch(&mut caller))?;
                 latencies.record(begun.elapsed());
                 self.forget(&mut caller)?;
+                if let Shape::Paced(rate) = self.workload.shape {
+                    let next = Duration::from_secs(latencies.count()) / rate;
+                    std::thread::sleep(next.saturating_sub(began.elapsed()));
+                }
             }
             Ok(latencies)
         };
@@ -120,6 +125,20 @@ impl Run {
             }
             Ok(Sample::new(all, began.wait().elapsed()))
         })
+    }
+
+    /// The latencies are those of the submissions, and the time includes the final sync.
+    fn load(&self, limit: Limit) -> anyhow::Result<Sample> {
+        let mut latencies = Latencies::default();
+        let mut caller = lock(&self.callers[0]);
+        let began = Instant::now();
+        while latencies.count() == 0 || !self.is_over(limit, began, latencies.count()) {
+            let begun = Instant::now();
+            self.batch(&mut caller).into_iter().try_for_each(|item| self.subject.append_unsynced(item))?;
+            latencies.record(begun.elapsed());
+        }
+        self.subject.sync()?;
+        Ok(Sample::new(latencies, began.elapsed()))
     }
 
     fn batch(&self, caller: &mut Caller) -> Vec<Item> {

@@ -21,6 +21,9 @@ pub(crate) const RAW: &str = "raw";
 /// The baseline that appends to a growing file.
 pub(crate) const GROWING: &str = "raw-growing";
 
+/// raft-engine without compression, and without the files that its tuned configuration zero-fills in advance.
+pub(crate) const UNCOMPRESSED_PEER: &str = "raft-engine-uncompressed";
+
 /// seawall in an earlier build.
 pub(crate) const EARLIER: &str = "earlier";
 /// seawall with compression.
@@ -80,6 +83,7 @@ pub(crate) const ENGINES: &[Engine] = &[
     own("seawall-full-size", "segments have their full size from the start"),
     own("raw-crc", "as raw, with a length and a CRC-32 for each entry"),
     own(GROWING, "as raw, appending to a growing file"),
+    peer(UNCOMPRESSED_PEER, "", "raft-engine", "compression off"),
 ];
 
 /// The feature that takes ten minutes to build and needs libclang.
@@ -104,7 +108,7 @@ impl Engine {
         match (self.name, workload.shape) {
             ("raw-8", shape) => shape != Shape::Callers(1),
             ("seawall-batched", shape) => matches!(shape, Shape::Deep(_)),
-            ("seawall-read" | MAPPED, _) => false,
+            ("seawall-read" | MAPPED | UNCOMPRESSED_PEER, _) => false,
             _ => true,
         }
     }

@@ -7,11 +7,13 @@ use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
+use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::statvfs::statvfs;
+use nix::sys::time::TimeValLike;
 
 use crate::device::{charged_bytes, disk_kib};
 use crate::drive::{Compaction, Limit, Run};
-use crate::results::{CHARGED_BYTES, PEAK_MIB, figures};
+use crate::results::{CHARGED_BYTES, CPU, PEAK_MIB, figures};
 use crate::serve::{Open, answer};
 use crate::workload::Workload;
 
@@ -36,6 +38,10 @@ pub struct Life {
     dir: PathBuf,
 }
 
+fn cpu_micros(of: UsageWho) -> nix::Result<f64> {
+    getrusage(of).map(|usage| (usage.user_time() + usage.system_time()).num_microseconds() as f64)
+}
+
 impl Life {
     pub(crate) fn run(&self, open: Open) -> anyhow::Result<()> {
         let workload = Workload::parse(&self.workload)?;
@@ -49,19 +55,23 @@ impl Life {
             let subject = open(&self.engine, &self.dir, workload.all_groups())?;
             let creation = begun.elapsed();
             let run = &*still_open.insert(Run::new(subject, *workload, payloads.clone(), compaction));
-            let (sample, peak_kib) = std::thread::scope(|scope| {
+            let cpu_before = cpu_micros(UsageWho::RUSAGE_SELF)?;
+            let (sample, (peak_kib, watcher_cpu)) = std::thread::scope(|scope| {
                 let (running, ended) = channel();
-                let watcher = scope.spawn(move || self.watch(run, most_kib, &ended));
+                let watch = move || (self.watch(run, most_kib, &ended), cpu_micros(UsageWho::RUSAGE_THREAD));
+                let watcher = scope.spawn(watch);
                 let sample = run.go(limit);
                 drop(running);
                 (sample, watcher.join().expect("the watcher does not panic"))
             });
+            let cpu = cpu_micros(UsageWho::RUSAGE_SELF)? - cpu_before - watcher_cpu?;
             let sample = sample?;
             let payload = (sample.acks * workload.batch_bytes()) as f64;
             let mut all = sample.figures(workload.batch_entries());
             all.extend(figures([
                 (PAYLOAD_BYTES, payload),
                 (CHARGED_BYTES, (charged_bytes() - charged) / payload),
+                (CPU, cpu / sample.acks as f64),
                 (PEAK_MIB, peak_kib? / 1024.0),
                 ("creation_ms", creation.as_secs_f64() * 1e3),
             ]));

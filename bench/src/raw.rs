@@ -13,6 +13,8 @@ use crate::subject::{Item, Subject};
 
 /// The size of the file; writes start again at its beginning when it is full.
 const FILE_BYTES: usize = 64 << 20;
+/// An entry of this size that is alone in its batch is written without a copy, and joins no other batch.
+const LARGE_BYTES: usize = 64 << 10;
 
 /// A shared file with a minimal group commit. The first writer to join a batch is its leader: it waits for a free
 /// sync slot, writes and syncs the batch, and wakes the other writers, which read the outcome without locking.
@@ -66,17 +68,22 @@ impl Raw {
         Self { crc: Some(Hasher::new()), ..self }
     }
 
+    /// Takes the next `len` bytes of the file, and returns their offset.
+    fn place(&self, state: &mut State, len: usize) -> u64 {
+        if state.offset + len > self.end {
+            state.offset = 0;
+        }
+        state.offset += len;
+        (state.offset - len) as u64
+    }
+
     /// Waits for a free sync slot, writes the pending batch and publishes its outcome.
     fn lead(&self, mut state: MutexGuard<'_, State>) {
         while state.running == self.most {
             state = self.freed.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
         let Batch { bytes, outcome } = std::mem::take(&mut state.forming);
-        if state.offset + bytes.len() > self.end {
-            state.offset = 0;
-        }
-        let offset = state.offset as u64;
-        state.offset += bytes.len();
+        let offset = self.place(&mut state, bytes.len());
         state.running += 1;
         drop(state);
         let result = self.file.write_all_at(&bytes, offset).and_then(|()| self.file.sync_data());
@@ -87,7 +94,21 @@ impl Raw {
 }
 
 impl Subject for Raw {
+    fn append_unsynced(&self, Item { data, .. }: Item) -> anyhow::Result<()> {
+        let offset = self.place(&mut lock(&self.state), data.len());
+        Ok(self.file.write_all_at(&data, offset)?)
+    }
+
+    fn sync(&self) -> anyhow::Result<()> {
+        Ok(self.file.sync_data()?)
+    }
+
     fn append(&self, items: &[Item]) -> anyhow::Result<()> {
+        if let ([item], None) = (items, &self.crc)
+            && item.data.len() >= LARGE_BYTES
+        {
+            return self.append_unsynced(item.clone()).and_then(|()| self.sync());
+        }
         let mut state = lock(&self.state);
         let leads = state.forming.bytes.is_empty();
         let bytes = &mut state.forming.bytes;

@@ -35,6 +35,8 @@ pub const FLUSHES: &str = "device_flushes";
 pub const MEMORY_MIB: &str = "memory_mib";
 /// The rate of a transfer divided by the bandwidth of its link.
 pub const LINK_SHARE: &str = "link_share";
+/// The CPU time of all threads for each acknowledged batch.
+pub const CPU: &str = "cpu_us";
 
 /// The figures of one measurement, by name.
 pub type Figures = BTreeMap<String, f64>;

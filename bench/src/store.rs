@@ -3,6 +3,7 @@
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use seawall::{
     Builder, CreateOptions, Digest, Engine, Entry, GroupId, Index, LogId, Options, Outcome, WriteBatch,
@@ -88,6 +89,17 @@ impl Subject for Store {
         let mut batch = WriteBatch::with_capacity(items.len());
         items.iter().for_each(|item| append(&mut batch, item.clone()));
         durably(self.engine(), batch)
+    }
+
+    fn append_unsynced(&self, item: Item) -> anyhow::Result<()> {
+        let mut batch = WriteBatch::new();
+        append(&mut batch, item);
+        // If this write fails, so does the sync.
+        Ok(self.engine().write_timeout(batch, Duration::MAX).map(drop)?)
+    }
+
+    fn sync(&self) -> anyhow::Result<()> {
+        settled(self.engine().write_timeout(WriteBatch::new(), Duration::MAX)?.wait())
     }
 
     fn forget(&self, upto: &[(u64, u64)]) -> anyhow::Result<()> {

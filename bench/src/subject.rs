@@ -32,6 +32,19 @@ pub trait Subject: Send + Sync {
     /// Appends the items as one batch and waits until it is durable.
     fn append(&self, items: &[Item]) -> anyhow::Result<()>;
 
+    /// Appends an item, and does not wait until it is durable.
+    ///
+    /// # Errors
+    /// If the write fails, or the engine does not support this.
+    fn append_unsynced(&self, item: Item) -> anyhow::Result<()> {
+        anyhow::bail!("this engine cannot append entry {} without a sync", item.index)
+    }
+
+    /// Waits until all items of [`Subject::append_unsynced`] are durable.
+    fn sync(&self) -> anyhow::Result<()> {
+        Ok(())
+    }
+
     /// Compacts each group up to and including its index. Does nothing for engines that compact on their own or never.
     fn forget(&self, _upto: &[(u64, u64)]) -> anyhow::Result<()> {
         Ok(())

@@ -4,6 +4,7 @@
 //! computed from the stored rounds.
 
 mod catch_up;
+pub(crate) mod many_groups;
 mod measure;
 pub(crate) mod new_store;
 mod parts;

@@ -8,6 +8,8 @@ use crate::json::Commands;
 
 /// Enough distinct payloads that none repeats within a batch that an engine compresses.
 const PAYLOADS: usize = 1024;
+/// A pool of large payloads is cut to this size, which still exceeds a processor's caches.
+const POOL_BYTES: usize = 64 << 20;
 /// Enough distinct commands that those on which an engine trains a dictionary are a negligible share.
 const JSON_PAYLOADS: usize = 32 << 10;
 
@@ -38,6 +40,10 @@ pub enum Shape {
     Callers(usize),
     /// One caller keeps up to this many single entries in flight; each is acknowledged by a callback.
     Deep(usize),
+    /// One caller writes this many batches a second, and waits for each.
+    Paced(u32),
+    /// One caller writes without waiting, and syncs once at the end.
+    Load,
 }
 
 /// A workload of durable appends.
@@ -83,7 +89,7 @@ impl Workload {
     pub fn all_groups(&self) -> u64 {
         match self.shape {
             Shape::Callers(callers) => self.groups.max(callers as u64),
-            Shape::Deep(_) => self.groups,
+            Shape::Deep(_) | Shape::Paced(_) | Shape::Load => self.groups,
         }
     }
 
@@ -91,7 +97,7 @@ impl Workload {
     #[must_use]
     pub fn payloads(&self) -> Payloads {
         if !self.json {
-            return Payloads::new(PAYLOADS, self.bytes);
+            return Payloads::new(PAYLOADS.min(POOL_BYTES / self.bytes), self.bytes);
         }
         let mut commands = Commands::new(1);
         Payloads((0..JSON_PAYLOADS).map(|_| commands.command(self.bytes).into()).collect())
@@ -100,13 +106,13 @@ impl Workload {
     /// Like [`Workload::named`], for a name that is a constant of the program.
     #[must_use]
     pub fn known(name: &str) -> &'static Self {
-        Self::named(name).expect("the workload is in `APPENDS`")
+        Self::named(name).expect("the workload is in one of the lists")
     }
 
     /// Finds a workload by its label or its code.
     #[must_use]
     pub fn named(name: &str) -> Option<&'static Self> {
-        APPENDS.iter().find(|w| w.label == name || w.name == name)
+        APPENDS.iter().chain(AGAINST_DISK).find(|w| w.label == name || w.name == name)
     }
 
     /// Like [`Workload::named`], with an error that lists the valid names.
@@ -204,6 +210,52 @@ pub const APPENDS: &[Workload] = &[
         bytes: 1024,
         quick: false,
         json: true,
+        ..ALONE
+    },
+];
+
+/// The workloads that only `targets --parts disk` runs.
+const AGAINST_DISK: &[Workload] = &[
+    Workload {
+        name: "1-writer-64k",
+        label: "1-writer-64k",
+        title: "1 writer, 64 KiB",
+        what: "1 writer, one 64 KiB entry per sync",
+        bytes: 64 << 10,
+        ..ALONE
+    },
+    Workload {
+        name: "1-writer-1m",
+        label: "1-writer-1m",
+        title: "1 writer, 1 MiB",
+        what: "1 writer, one 1 MiB entry per sync",
+        bytes: 1 << 20,
+        ..ALONE
+    },
+    Workload {
+        name: "load-4k",
+        label: "load-4k",
+        title: "bulk load, entries of 4 KiB",
+        what: "1 writer, one 4 KiB entry per write, and one sync at the end",
+        shape: Shape::Load,
+        bytes: 4 << 10,
+        ..ALONE
+    },
+    Workload {
+        name: "load-64k",
+        label: "load-64k",
+        title: "bulk load, entries of 64 KiB",
+        what: "1 writer, one 64 KiB entry per write, and one sync at the end",
+        shape: Shape::Load,
+        bytes: 64 << 10,
+        ..ALONE
+    },
+    Workload {
+        name: "paced",
+        label: "paced",
+        title: "500 writes a second, 256 B",
+        what: "1 writer, one 256 B entry per sync, 500 times a second",
+        shape: Shape::Paced(500),
         ..ALONE
     },
 ];

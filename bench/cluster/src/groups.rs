@@ -139,7 +139,13 @@ fn phases(cluster: &mut dyn Cluster, is_supervised: bool, dir: &Path) -> Result<
 /// Measures one cluster in this process, and prints a line of JSON for each phase.
 pub(crate) fn once(framework: &str, is_supervised: bool, groups: u64, dir: &Path) -> Result<()> {
     let dir = tempfile::tempdir_in(dir)?;
-    phases(&mut *cluster(framework, is_supervised, groups, dir.path())?, is_supervised, dir.path())
+    phases(&mut *cluster(framework, is_supervised, groups, dir.path())?, is_supervised, dir.path())?;
+    if framework != "raft" || !is_supervised {
+        return Ok(());
+    }
+    let costs = Costs::now()?;
+    raft_rs::bootstrap(&dir.path().join("bootstrapped"), groups)?;
+    costs.print("bootstrap with snapshots")
 }
 
 fn cluster(framework: &str, is_supervised: bool, groups: u64, dir: &Path) -> Result<Box<dyn Cluster>> {

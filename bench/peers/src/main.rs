@@ -25,6 +25,7 @@ fn open(engine: &str, dir: &Path, _groups: u64) -> anyhow::Result<Arc<dyn Subjec
     Ok(match engine {
         "raft-engine" => Arc::new(raft_engine::Peer::open(dir)?),
         "raft-engine-tuned" => Arc::new(raft_engine::Peer::tuned(dir)?),
+        "raft-engine-uncompressed" => Arc::new(raft_engine::Peer::uncompressed(dir)?),
         "okaywal" => Arc::new(okaywal::Peer::open(dir)?),
         "okaywal-tuned" => Arc::new(okaywal::Peer::tuned(dir)?),
         #[cfg(feature = "rocksdb")]

@@ -21,7 +21,12 @@ impl Peer {
         Ok(Self(Engine::open(defaults(dir))?))
     }
 
-    /// Opens it with zero-filled files of 64 MiB, and without compression, which only costs time on random payloads.
+    /// Opens it without compression, which only costs time on random payloads.
+    pub(crate) fn uncompressed(dir: &Path) -> anyhow::Result<Self> {
+        Ok(Self(Engine::open(Config { batch_compression_threshold: ReadableSize::kb(0), ..defaults(dir) })?))
+    }
+
+    /// Opens it with zero-filled files of 64 MiB, and without compression.
     pub(crate) fn tuned(dir: &Path) -> anyhow::Result<Self> {
         let config = Config {
             target_file_size: ReadableSize::mb(64),
@@ -33,10 +38,8 @@ impl Peer {
         };
         Ok(Self(Engine::open(config)?))
     }
-}
 
-impl Subject for Peer {
-    fn append(&self, items: &[Item]) -> anyhow::Result<()> {
+    fn write(&self, items: &[Item], must_sync: bool) -> anyhow::Result<()> {
         let mut batch = LogBatch::with_capacity(items.len());
         for group in items.chunk_by(|a, b| a.group == b.group) {
             let entry = |item: &Item| Entry {
@@ -48,6 +51,24 @@ impl Subject for Peer {
             let entries: Vec<Entry> = group.iter().map(entry).collect();
             batch.add_entries::<Entries>(group[0].group + 1, &entries)?;
         }
+        self.0.write(&mut batch, must_sync)?;
+        Ok(())
+    }
+}
+
+impl Subject for Peer {
+    fn append(&self, items: &[Item]) -> anyhow::Result<()> {
+        self.write(items, true)
+    }
+
+    fn append_unsynced(&self, item: Item) -> anyhow::Result<()> {
+        self.write(&[item], false)
+    }
+
+    /// `Engine::sync` writes an empty batch, which returns before it syncs anything.
+    fn sync(&self) -> anyhow::Result<()> {
+        let mut batch = LogBatch::default();
+        batch.put(1, b"synced".to_vec(), Vec::new())?;
         self.0.write(&mut batch, true)?;
         Ok(())
     }

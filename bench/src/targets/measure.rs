@@ -10,17 +10,16 @@ use seawall_bench::drive::Limit;
 use seawall_bench::life::PAYLOAD_BYTES;
 use seawall_bench::reopen::{Answer, Cost, Request};
 use seawall_bench::results::{
-    CHARGED_BYTES, Case, DEVICE_BYTES, Figures, PEAK_MIB, Series, THROUGHPUT, figures, paired,
+    CHARGED_BYTES, Case, DEVICE_BYTES, Figures, P50, P99, PEAK_MIB, Series, THROUGHPUT, figures, paired,
 };
 use seawall_bench::sample::Sample;
-use seawall_bench::workload::Workload;
+use seawall_bench::workload::{Shape, Workload};
 use seawall_bench::{fresh, version};
 
-use super::catch_up;
-use super::rows::{Kind, Life, Row};
+use super::rows::{Cycle, Kind, Life, Row};
 use super::setup::Programs;
+use super::{catch_up, many_groups};
 use crate::child::{Home, Served, output};
-use crate::compare::warmed_up;
 use crate::engines::{ENGINES, RAW};
 use crate::neighbour::{self, Neighbour};
 use crate::open::filled;
@@ -53,10 +52,13 @@ pub(crate) fn case(row: &Row, dir: &Path, programs: &Programs) -> anyhow::Result
             let flags = format!("--clients 8 --replace {megabytes}");
             once(Command::new(executable).args(["--once", server]).args(flags.split(' ')), dir)
         }),
+        Kind::Groups { framework, groups } => {
+            each(&|(executable, mode)| many_groups::once(executable, [framework, mode], groups, dir))
+        }
         Kind::ColdRead { own_batches } => catch_up::cold_read(row, &hosts, dir, own_batches),
         Kind::Open { mib } => catch_up::open(row, &hosts, dir, mib),
         Kind::Import { mib } => catch_up::import(row, &hosts[0].0, dir, mib),
-        Kind::Steady { workload, stores } => steady(row, &hosts, dir, workload, stores),
+        Kind::Steady { workload, stores, cycle } => steady(row, &hosts, dir, workload, stores, cycle),
         Kind::Reads { request, mib } => reads(row, &hosts, dir, request, mib),
     };
     let mut case = Case::new(dir, [&row.name, &row.title], row.seconds, series?)?;
@@ -70,7 +72,7 @@ pub(crate) fn case(row: &Row, dir: &Path, programs: &Programs) -> anyhow::Result
 fn versions(row: &Row) -> anyhow::Result<Vec<(&'static str, String)>> {
     let peers = ENGINES.iter().filter(|e| row.engines.contains(&e.name)).filter_map(|e| e.locked_package());
     Ok(match row.kind {
-        Kind::Cluster { framework, .. } => {
+        Kind::Cluster { framework, .. } | Kind::Groups { framework, .. } => {
             let packages = peers.map(|(package, _)| package).chain([framework]);
             packages
                 .map(|name| (name, version(include_str!("../../cluster/Cargo.lock"), name).into()))
@@ -108,6 +110,10 @@ fn life((executable, engine): &Host<'_>, dir: &Path, life: Life, time: Duration)
     // The store is still open, so closing it does not count.
     let written = Device::synced(dir)?.bytes - before - foreign as f64;
     all.extend(figures([(DEVICE_BYTES, written / all[PAYLOAD_BYTES])]));
+    if life.workload.shape == Shape::Load {
+        // A submission that does not wait has no latency to compare.
+        all.retain(|name, _| ![P50, P99].contains(&&**name));
+    }
     // The baseline's counters would mostly show the zero-filling of its file, which has no name.
     all.retain(|name, _| {
         !engine.starts_with(RAW) || ![DEVICE_BYTES, CHARGED_BYTES, PEAK_MIB].contains(&&**name)
@@ -130,13 +136,14 @@ fn idle((executable, engine): &Host<'_>, dir: &Path, time: Duration) -> anyhow::
     Ok(figures([(PEAK_MIB, peak), ("idle_mib", idle), ("idle_seconds", changed.as_secs_f64())]))
 }
 
-/// The stores are warmed up for five turns, and compact their logs after every 64 MiB.
+/// Each engine has `stores` stores in turn, which share the rounds.
 fn steady(
     row: &Row,
     hosts: &[Host<'_>],
     dir: &Path,
     workload: &Workload,
     stores: u32,
+    cycle: Cycle,
 ) -> anyhow::Result<Vec<Series>> {
     let turn = (row.seconds * 1e3).round() as u64;
     let (mut open, mut turns) = (Vec::<Served>::new(), 0);
@@ -144,7 +151,11 @@ fn steady(
         if turns % (row.rounds.div_ceil(stores) as usize * hosts.len()) == 0 {
             open.clear();
             for (executable, engine) in hosts {
-                open.push(warmed_up(engine, workload, executable, dir, None, 5 * turn)?);
+                let mib = cycle.compact_mib.to_string();
+                let arguments = ["--engine", engine, "--workload", workload.name, "--compact", &mib];
+                let (mut served, ()) = Home::new(executable, dir, &arguments)?.serve("serve", None)?;
+                served.ask::<Sample>(&(cycle.warm_up_turns * turn))?;
+                open.push(served);
             }
             Device::synced(dir)?;
         }

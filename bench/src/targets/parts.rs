@@ -32,8 +32,9 @@ struct PartSeries {
 }
 
 fn files(dir: &Path) -> impl Iterator<Item = (Part, PathBuf)> {
-    let parts =
-        Part::value_variants().iter().filter(|part| !matches!(part, Part::Life | Part::Node | Part::CatchUp));
+    let parts = Part::value_variants()
+        .iter()
+        .filter(|part| !matches!(part, Part::Life | Part::Node | Part::CatchUp | Part::Disk | Part::Groups));
     parts.filter_map(move |part| {
         Some((*part, dir.join(format!("{}.json", part.to_possible_value()?.get_name()))))
     })

@@ -5,7 +5,7 @@
 use seawall_bench::reopen::Request;
 use seawall_bench::workload::{APPENDS, Workload};
 
-use crate::engines::{COMPRESSED, EARLIER, MAPPED, RAW};
+use crate::engines::{COMPRESSED, EARLIER, GROWING, MAPPED, RAW, UNCOMPRESSED_PEER};
 
 /// A group of rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -18,6 +18,10 @@ pub(crate) enum Part {
     Node,
     /// What a node that is behind waits for: reads, the open, snapshot transfers and a replacement.
     CatchUp,
+    /// The steady state, bulk loads and CPU time, next to the raw baseline.
+    Disk,
+    /// What supervision costs a cluster with 1,000 groups.
+    Groups,
     /// The first writes to a new store.
     NewStore,
     /// JSON and random payloads with compression, also on a disk with limited bandwidth.
@@ -47,6 +51,15 @@ pub(crate) struct Life {
     pub(crate) bytes: Option<u64>,
 }
 
+/// How a store reaches its steady state.
+#[derive(Clone, Copy)]
+pub(crate) struct Cycle {
+    /// The turns before the first that is measured.
+    pub(crate) warm_up_turns: u64,
+    /// The log is dropped after this much payload.
+    pub(crate) compact_mib: u64,
+}
+
 /// How a row is measured.
 #[derive(Clone, Copy)]
 pub(crate) enum Kind {
@@ -55,6 +68,7 @@ pub(crate) enum Kind {
     Steady {
         workload: &'static Workload,
         stores: u32,
+        cycle: Cycle,
     },
     Reads {
         request: Request,
@@ -85,6 +99,10 @@ pub(crate) enum Kind {
     },
     Replacement {
         megabytes: u64,
+    },
+    Groups {
+        framework: &'static str,
+        groups: u64,
     },
 }
 
@@ -117,6 +135,9 @@ impl Row {
 
 /// The baseline of an import.
 pub(crate) const COPY: &str = "copy";
+/// The modes of `seawall-bench-cluster --groups`.
+pub(crate) const SUPERVISED: &str = "supervised";
+pub(crate) const UNSUPERVISED: &str = "plain";
 /// The rounds of the headline rows, and of those that are quick. Fewer give a range, and no interval.
 const HEADLINE_ROUNDS: u32 = 7;
 const OTHER_ROUNDS: u32 = 3;
@@ -133,7 +154,10 @@ fn row(part: Part, [name, title]: [&str; 2], kind: Kind, engines: &[&'static str
 
 /// Every row, in the order of the tables.
 pub(crate) fn all() -> Vec<Row> {
-    [lives(), clusters(), catch_ups(), others()].into_iter().flatten().collect()
+    [lives(), clusters(), against_disk(), many_groups(), catch_ups(), others()]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 fn lives() -> Vec<Row> {
@@ -185,6 +209,39 @@ fn clusters() -> Vec<Row> {
     rows
 }
 
+fn against_disk() -> Vec<Row> {
+    let steady = |label| {
+        let workload = Workload::known(label);
+        let names: [&str; 2] = [&format!("disk-{label}"), &format!("steady state, {}", workload.title)];
+        // Long enough for the segments to stop growing, and to be recycled.
+        let cycle = Cycle { warm_up_turns: 25, compact_mib: (workload.batch_bytes() >> 8).min(64) };
+        let kind = Kind::Steady { workload, stores: 3, cycle };
+        Row { seconds: 0.1, ..row(Part::Disk, names, kind, &["seawall", RAW], 21) }
+    };
+    let life = |label, retain, bytes, engines: &[_]| {
+        let workload = Workload::known(label);
+        let kind = Kind::Life(Life { workload, retain, neighbour: false, bandwidth: None, bytes });
+        row(Part::Disk, [label, workload.title], kind, engines, HEADLINE_ROUNDS)
+    };
+    let load = |label| life(label, 0, Some(400 << 20), &["seawall", GROWING, UNCOMPRESSED_PEER]);
+    let mut rows = Vec::from(["1-writer", "batch", "1-writer-64k", "1-writer-1m"].map(steady));
+    rows.extend(["load-4k", "load-64k"].map(load));
+    rows.push(Row {
+        seconds: 3.0,
+        rounds: OTHER_ROUNDS,
+        ..life("paced", 1000, None, &["seawall", "raft-engine", RAW])
+    });
+    rows
+}
+
+fn many_groups() -> Vec<Row> {
+    let of = |(name, framework)| {
+        let names: [&str; 2] = [&format!("{name}-groups"), &format!("{name}, 1,000 groups")];
+        row(Part::Groups, names, Kind::Groups { framework, groups: 1000 }, &[SUPERVISED, UNSUPERVISED], 1)
+    };
+    [("openraft", "openraft"), ("raft-rs", "raft")].map(of).into()
+}
+
 fn catch_ups() -> Vec<Row> {
     let row = |names, kind, engines: &[_], rounds| row(Part::CatchUp, names, kind, engines, rounds);
     let logs = ["seawall", "raft-engine"];
@@ -228,7 +285,8 @@ fn others() -> Vec<Row> {
     let steady = |part, prefix, workload: &'static Workload, engines: &[_], rounds, stores| {
         let (name, title) =
             (format!("{prefix}-{}", workload.label), format!("steady state, {}", workload.title));
-        Row { seconds: 0.1, ..row(part, [&name, &title], Kind::Steady { workload, stores }, engines, rounds) }
+        let kind = Kind::Steady { workload, stores, cycle: Cycle { warm_up_turns: 5, compact_mib: 64 } };
+        Row { seconds: 0.1, ..row(part, [&name, &title], kind, engines, rounds) }
     };
     let mut rows =
         Vec::from(NEW_STORE_WORKLOADS.map(|w| new_store(Workload::known(w), None, &NEW_STORE_ENGINES)));

@@ -24,7 +24,7 @@ pub(crate) struct Programs {
 /// The package and the program that host an engine, unless `seawall-bench` does.
 fn package(kind: Kind, engine: &str) -> Option<[&'static str; 2]> {
     match kind {
-        Kind::Cluster { .. } | Kind::Transfer { .. } => Some(CLUSTER),
+        Kind::Cluster { .. } | Kind::Transfer { .. } | Kind::Groups { .. } => Some(CLUSTER),
         Kind::Node { .. } | Kind::Replacement { .. } => Some(LOAD),
         Kind::Import { .. } => Some(COMMAND),
         _ => ENGINES.iter().any(|e| e.name == engine && e.peer.is_some()).then_some(PEERS),

@@ -3,20 +3,24 @@
 use std::collections::BTreeSet;
 
 use seawall_bench::results::{
-    CHARGED_BYTES, Case, DEVICE_BYTES, FLUSHES, LINK_SHARE, MEMORY_MIB, P50, P99, PEAK_MIB, THROUGHPUT, TIME,
+    CHARGED_BYTES, CPU, Case, DEVICE_BYTES, FLUSHES, LINK_SHARE, MEMORY_MIB, P50, P99, PEAK_MIB, THROUGHPUT,
+    TIME,
 };
 use seawall_bench::table::{Column, TEXT, render};
 use serde_json::{Value, json};
 
+use super::many_groups;
+use super::rows::SUPERVISED;
 use crate::engines::EARLIER;
 
 /// A table shows those of these columns for which it has a value.
-const COLUMNS: [Column<'_>; 18] = [
+const COLUMNS: [Column<'_>; 19] = [
     ("workload", "workload", TEXT),
     ("engine", "engine", TEXT),
     ("entries/s", THROUGHPUT, 0),
     ("p50, µs", P50, 0),
     ("p99, µs", P99, 0),
+    ("CPU per batch, µs", CPU, 1),
     ("device bytes", DEVICE_BYTES, 2),
     ("charged bytes", CHARGED_BYTES, 2),
     ("peak disk use, MiB", PEAK_MIB, 1),
@@ -42,7 +46,8 @@ pub(crate) fn heading(figure: &str) -> &str {
         TIME => "time",
         MEMORY_MIB => "memory in MiB",
         LINK_SHARE => "share of the link",
-        other => other,
+        CPU => "CPU time",
+        other => many_groups::heading(other).unwrap_or(other),
     }
 }
 
@@ -97,12 +102,16 @@ pub(crate) fn by_engine<'a>(cases: impl IntoIterator<Item = &'a Case>) -> String
     render(&COLUMNS.into_iter().filter(is_used).collect::<Vec<_>>(), rows)
 }
 
-/// The table of [`by_engine`] for each volume, under a heading.
+/// The table of [`by_engine`] for each volume, under a heading. The rows with many groups have a table of their own.
 pub(crate) fn by_volume(cases: &[Case]) -> String {
-    by_volume_with(cases, "")
+    let (groups, others): (Vec<_>, Vec<_>) =
+        cases.iter().cloned().partition(|case| case.of(SUPERVISED).is_some());
+    let mut tables = Vec::from_iter((!others.is_empty()).then(|| by_volume_with(&others, "")));
+    tables.extend((!groups.is_empty()).then(|| many_groups::table(&groups)));
+    tables.join("\n\n")
 }
 
-/// Like [`by_volume`], with some text before the volume's name in each heading.
+/// The table of [`by_engine`] for each volume, with some text before the volume's name in its heading.
 pub(crate) fn by_volume_with(cases: &[Case], prefix: &str) -> String {
     let section = |volume: String| {
         format!(

@@ -4,14 +4,17 @@
 
 use std::fmt;
 
-use seawall_bench::results::{Case, DEVICE_BYTES, LINK_SHARE, MEMORY_MIB, P99, PEAK_MIB, THROUGHPUT, TIME};
+use seawall_bench::results::{
+    CPU, Case, DEVICE_BYTES, LINK_SHARE, MEMORY_MIB, P99, PEAK_MIB, THROUGHPUT, TIME,
+};
 use seawall_bench::stats::Estimate;
 use seawall_bench::table::{TEXT, render};
 use serde_json::json;
 
-use super::rows::COPY;
+use super::many_groups::{BOOTSTRAP_FSYNCS, ELECTION_FSYNCS, IDLE_MEMORY, REPLACEMENT_FSYNCS};
+use super::rows::{COPY, UNSUPERVISED};
 use super::tables::heading;
-use crate::engines::EARLIER;
+use crate::engines::{EARLIER, GROWING, RAW, UNCOMPRESSED_PEER};
 
 /// A bound on seawall's figure: a lower one for rates, and an upper one for everything else.
 #[derive(Clone, Copy)]
@@ -31,6 +34,8 @@ fn targets(row: &str) -> Vec<Target> {
             .map(|(figure, bound)| ratio(figure, peer, *bound))
             .collect()
     };
+    let fsyncs = |figure| Target { figure, peer: None, bound: 500.0 };
+    let groups = || vec![fsyncs(REPLACEMENT_FSYNCS), ratio(IDLE_MEMORY, UNSUPERVISED, 1.1)];
     match row {
         "1-writer" | "neighbour" => {
             let disk = Target { figure: PEAK_MIB, peer: None, bound: 32.0 };
@@ -50,6 +55,12 @@ fn targets(row: &str) -> Vec<Target> {
             vec![Target { figure: LINK_SHARE, peer: None, bound: 0.8 }]
         }
         "replacement" => vec![ratio(TIME, "etcd", 0.5), ratio(P99, "etcd", 1.0)],
+        "disk-1-writer" | "disk-batch" | "disk-1-writer-64k" => against(RAW, &[0.95]),
+        "disk-1-writer-1m" => against(RAW, &[1.0, 1.2]),
+        "load-4k" | "load-64k" => [against(GROWING, &[0.85]), against(UNCOMPRESSED_PEER, &[1.0])].concat(),
+        "paced" => vec![ratio(CPU, "raft-engine", 1.1)],
+        "openraft-groups" => [groups(), vec![ratio(ELECTION_FSYNCS, UNSUPERVISED, 1.2)]].concat(),
+        "raft-rs-groups" => [groups(), vec![fsyncs(BOOTSTRAP_FSYNCS)]].concat(),
         _ => Vec::new(),
     }
 }
@@ -79,7 +90,7 @@ impl Target {
     }
 
     fn verdict(self, case: &Case) -> &'static str {
-        let Some(Estimate { median, low, high }) = self.measured(case, "seawall") else {
+        let Some(Estimate { median, low, high }) = self.measured(case, &case.series[0].engine) else {
             return "not measured";
         };
         let allows = |value| if self.is_lower() { value >= self.bound } else { value <= self.bound };
@@ -104,7 +115,7 @@ pub(crate) fn table(cases: &[Case]) -> String {
     let rows = all.iter().map(|(case, target)| {
         json!({
             "workload": case.title, "volume": case.environment.volume(), "target": target.to_string(),
-            EARLIER: target.measured(case, EARLIER), "measured": target.measured(case, "seawall"),
+            EARLIER: target.measured(case, EARLIER), "measured": target.measured(case, &case.series[0].engine),
             "result": target.verdict(case),
         })
     });

@@ -22,6 +22,21 @@ fn voters() -> ConfState {
     (NODES, []).into()
 }
 
+/// Creates three stores whose groups start from an empty snapshot, as the guide shows.
+pub(super) fn bootstrap(dir: &Path, groups: u64) -> Result<()> {
+    std::fs::create_dir(dir)?;
+    for node in NODES {
+        let dir = dir.join(node.to_string());
+        Engine::create(&dir, &CreateOptions::new(1, node))?;
+        let engine = Arc::new(Engine::open(&dir, Options::default())?.0);
+        for id in 1..=groups {
+            Group::open(&engine, id)?.bootstrap(&voters(), b"")?;
+        }
+        Arc::into_inner(engine).context("the store is in use")?.close()?;
+    }
+    Ok(())
+}
+
 #[derive(Default)]
 struct Machine {
     applied: AtomicU64,
