@@ -130,7 +130,6 @@ impl std::error::Error for OutOfDescriptors {}
 
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Access {
     /// Read-only, which works on a read-only mount. A file that is shared with a checkpoint may have another hard link.
     Read,
@@ -216,7 +215,6 @@ pub trait Vfs: Clone + Send + Sync + 'static {
 }
 
 /// An open file handle: an *open file description* in POSIX terms.
-#[doc(hidden)]
 pub trait File: Send + Sync + 'static {
     /// The file's length in bytes.
     fn len(&self) -> io::Result<u64>;
@@ -319,7 +317,6 @@ pub trait File: Send + Sync + 'static {
 }
 
 /// A read-only memory mapping of a file. It shows later writes to the file, so its bytes can only be copied.
-#[doc(hidden)]
 pub trait Mapping: Send + Sync {
     /// The length that the file had when it was mapped.
     fn size(&self) -> u64;

@@ -22,18 +22,6 @@ pub enum UsageError {
         /// The stored applied index, or the index of the external snapshot.
         stored: u64,
     },
-    /// The state machine at [`Group::start`](crate::Group::start) has applied entries that the log does not have.
-    #[error(
-        "group {group}: the state machine is at index {applied}, but the log ends at {last}; check that both are this node's, and use an older state machine or replace the node"
-    )]
-    StateMachineAhead {
-        /// The id of the group.
-        group: u64,
-        /// The index of the state machine, or of the snapshot that it would load.
-        applied: u64,
-        /// The index of the log's last entry.
-        last: u64,
-    },
     /// The install of an external snapshot was interrupted, and has been neither finished nor cancelled.
     #[error(
         "group {group}: the install of the snapshot at index {index} was interrupted; call `with_external_snapshots` on the group"
@@ -84,6 +72,18 @@ pub enum UsageError {
         own: (u64, u64),
         /// The peer's.
         peer: (u64, u64),
+    },
+    /// The state machine at [`Group::start`](crate::Group::start) has applied entries that the log does not have.
+    #[error(
+        "group {group}: the state machine is at index {applied}, but the log ends at {last}; check that both are this node's, and use an older state machine or replace the node"
+    )]
+    StateMachineAhead {
+        /// The id of the group.
+        group: u64,
+        /// The index of the state machine, or of the snapshot that it would load.
+        applied: u64,
+        /// The index of the log's last entry.
+        last: u64,
     },
 }
 

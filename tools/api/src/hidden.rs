@@ -19,7 +19,6 @@ macro_rules! send_and_sync {
 }
 
 send_and_sync! {
-    seawall::vfs::Access,
     seawall::vfs::OutOfDescriptors,
     seawall::vfs::Unusual,
     seawall::vfs::os::OsFile,

@@ -38,10 +38,10 @@ impl Engine<OsVfs> {
     }
 }
 
-#[doc(hidden)]
 impl<V: Vfs> Engine<Mirrored<V>> {
     /// Like [`Engine::open`] with [`Options::mirror`], on any file system. `places` returns the file system of each member,
     /// instead of the two paths. It is called again whenever a degraded member is to be resynced.
+    #[doc(hidden)]
     pub fn open_mirrored_in(
         places: impl Fn(Side) -> V + Send + Sync + 'static,
         options: Options,
