@@ -209,6 +209,25 @@ fn an_application_that_keeps_its_raft_serves_on_full_disks() {
 }
 
 #[test]
+fn a_disk_that_fills_while_a_step_waits_for_a_peer_is_compacted() {
+    for seed in 0..8 {
+        let mut config = Config::plain(Framework::Openraft09, 2);
+        config.seed = seed;
+        config.heeds_low_space = false;
+        config.space_check = Some(SpaceCheck::OwnData);
+        keep_raft(&mut config);
+        let steps = vec![
+            WRITE,
+            Step::Messages(MessageFaults { slow: 100, lost: 30, ..MessageFaults::default() }),
+            Step::Wait(4400),
+            Step::Change(Who::Follower(0), Change::Remove),
+            Step::Change(Who::Same, Change::Remove),
+        ];
+        assert_passed(&run(&Plan { config, steps }, true), &format!("seed {seed}"));
+    }
+}
+
+#[test]
 fn a_whole_log_replaces_the_only_snapshot() {
     let damage = Step::Damage(Who::All, Target::Snapshot, Damage::Bit);
     let steps = [WRITE, PAUSE, Step::Snapshot(Who::All), PAUSE, stop(Who::All, 1000), damage];

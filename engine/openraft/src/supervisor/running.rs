@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use seawall::replica::supervised::Directive;
 use seawall::vfs::Vfs;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::handle::{Handle, Policy, Stop, View};
 use super::space::{Compactor, Pause};
@@ -201,7 +201,20 @@ impl<R: Handle, V: Vfs> Run<'_, R, V> {
         call: &impl Fn(R::NodeId, R::Node, Vec<u8>) -> F,
     ) -> io::Result<Option<Stop>> {
         let state = self.shared.translate(self.raft, view);
-        match self.shared.step(Some(state), call).await?.directive {
+        // A step may wait seconds for a peer. If the disk filled meanwhile, a waiting append would block openraft's core, which
+        // could then no longer take the snapshot that makes space.
+        let watch_space = async {
+            loop {
+                sleep(POLL_INTERVAL).await;
+                Box::pin(self.compactor.save_if_due(&self.shared.group, self.raft, &self.raft.view())).await;
+            }
+        };
+        let stepped = tokio::select! {
+            biased;
+            stepped = self.shared.step(Some(state), call) => stepped?,
+            never = watch_space => never,
+        };
+        match stepped.directive {
             Directive::Stop if self.shared.core.is_shutting_down() => return Ok(Some(Stop::Requested)),
             Directive::Stop => return Ok(Some(Stop::Repair)),
             Directive::Save => self.compactor.request_snapshot(&self.shared.group, self.raft, view).await,

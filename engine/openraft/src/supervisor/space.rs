@@ -140,6 +140,21 @@ impl Compactor {
         view: &View,
     ) -> bool {
         let group = &shared.group;
+        let is_low = self.save_if_due(group, raft, view).await;
+        let must_purge = (is_low || group.has_released_entries()) && self.durable > view.purged;
+        if must_purge {
+            Box::pin(raft.purge(self.durable)).await;
+        }
+        must_purge || self.awaits_snapshot()
+    }
+
+    /// Requests a snapshot if one is due. Returns whether the disk is low on space.
+    pub(super) async fn save_if_due<V: Vfs>(
+        &mut self,
+        group: &Group<V>,
+        raft: &impl Handle,
+        view: &View,
+    ) -> bool {
         let lacks_space = group.lacks_space.load(Ordering::Relaxed);
         let low = group.engine.space().ok().filter(|space| space.is_low || lacks_space);
         let appended = group.appended_bytes.load(Ordering::Relaxed);
@@ -158,11 +173,7 @@ impl Compactor {
             self.is_log_large |= is_large;
             self.request_snapshot(group, raft, view).await;
         }
-        let must_purge = (low.is_some() || group.has_released_entries()) && self.durable > view.purged;
-        if must_purge {
-            Box::pin(raft.purge(self.durable)).await;
-        }
-        must_purge || self.awaits_snapshot()
+        low.is_some()
     }
 
     /// Whether a snapshot may become due without any new entry.
