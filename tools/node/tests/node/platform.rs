@@ -3,6 +3,8 @@
 use std::fs;
 use std::process::Command;
 
+use seawall_openraft::seawall::{GroupId, Store};
+
 use crate::cluster::{Cluster, eventually};
 
 const AUTO: &str = "--intent auto";
@@ -49,6 +51,12 @@ async fn begun(id: u64) -> Cluster {
     (1..=3).for_each(|n| cluster.start(n, &format!("{AUTO} --cluster {id}")));
     cluster.put(1, "first", "yes").await;
     check_keys(&cluster, &["first"]).await;
+    // In its first moments a cluster has no history id, without which a node cannot give up a fork.
+    for n in 1..=3 {
+        let history =
+            || Store::open_read_only(cluster.store(n)).ok()?.0.record(GroupId(1), "seawall/history").ok()?;
+        eventually("the history id is stored", async || history()).await;
+    }
     cluster
 }
 
@@ -178,12 +186,12 @@ async fn empty_nodes_follow_a_founding_and_never_return_to_the_old_cluster() {
     (1..=2).for_each(|n| cluster.start(n, &flags));
     cluster.put(1, "first", "yes").await;
 
-    // Node 2 loses its volume, and creates an empty store of the old cluster before the founding.
-    cluster.kill(2);
-    shell(&cluster, "mv 2 old2");
-    cluster.start(2, &flags);
-    eventually("an empty store", async || cluster.store(2).join("IDENTITY").exists().then_some(())).await;
+    // Node 2 loses its volume, and creates an empty store of the old cluster before the founding. Node 1 would fill it.
     (1..=2).for_each(|n| cluster.kill(n));
+    shell(&cluster, "mv 2 old2");
+    cluster.start(2, &format!("{flags} --cluster 1"));
+    eventually("an empty store", async || cluster.store(2).join("IDENTITY").exists().then_some(())).await;
+    cluster.kill(2);
     shell(&cluster, "mv 1 old1");
     let (succeeded, output) = crate::operator::found(&cluster, "--from old1 --cluster 2 --id 1 --dir 1");
     assert!(succeeded, "{output}");
