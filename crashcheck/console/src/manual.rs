@@ -57,8 +57,11 @@ impl Generate {
                 let mut shown =
                     Command::new(&*name.clone().leak()).version(env!("CARGO_PKG_VERSION")).subcommands(shown);
                 let mut script = Vec::new();
-                clap_complete::generate(*shell, &mut shown, name, &mut script);
-                out.write_all(&script)
+                clap_complete::generate(*shell, &mut shown, &name, &mut script);
+                // For bash, clap_complete 4.6 spells a hyphen in the program's name in two ways, so no subcommand would match.
+                let in_labels = name.replace('-', "__subcmd__");
+                let script = String::from_utf8_lossy(&script).replace(&in_labels, &name.replace('-', "__"));
+                out.write_all(script.as_bytes())
             }
         }
     }
