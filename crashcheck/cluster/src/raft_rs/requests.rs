@@ -59,7 +59,12 @@ impl Replica {
     /// entries that it has acknowledged.
     fn ask_for_snapshot(&mut self) -> Option<()> {
         // It accepts no entry until it has a snapshot of its whole log, which the others may be unable to commit without it.
+        // That includes entries that are committed now, because a leader may forget its commit index in a restart.
         self.raw.as_ref().filter(|raw| raw.raft.raft_log.committed == raw.raft.raft_log.last_index())?;
+        let members = members_of(&self.machine.conf);
+        let others =
+            members.voters.union(&members.outgoing).copied().filter(|node| *node != self.context.node);
+        members.is_quorum(&others.collect()).then_some(())?;
         self.with_peer(self.raw.as_ref()?.raft.leader_id, |leader| {
             let raft = &leader.raw.as_ref()?.raft;
             let progress = raft.prs().get(self.context.node)?;

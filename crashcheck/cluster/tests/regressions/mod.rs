@@ -228,6 +228,26 @@ fn a_disk_that_fills_while_a_step_waits_for_a_peer_is_compacted() {
 }
 
 #[test]
+fn a_restored_founder_keeps_the_new_configuration() {
+    // One of these backups has the founding entry, and no snapshot after it.
+    for wait_ms in (1000..4000).step_by(250) {
+        let mut config = Config::plain(Framework::RaftRs, 2);
+        config.nodes.push(config.nodes[0]);
+        let founder = || Who::Nodes(vec![1]);
+        let steps = vec![
+            WRITE,
+            PAUSE,
+            Step::Found(founder()),
+            Step::Wait(wait_ms),
+            Step::BackUp(founder()),
+            PAUSE,
+            Step::Restore(founder()),
+        ];
+        assert_passed(&run(&Plan { config, steps }, true), &format!("after {wait_ms} ms"));
+    }
+}
+
+#[test]
 fn a_whole_log_replaces_the_only_snapshot() {
     let damage = Step::Damage(Who::All, Target::Snapshot, Damage::Bit);
     let steps = [WRITE, PAUSE, Step::Snapshot(Who::All), PAUSE, stop(Who::All, 1000), damage];
