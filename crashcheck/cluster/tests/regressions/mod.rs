@@ -229,10 +229,13 @@ fn a_disk_that_fills_while_a_step_waits_for_a_peer_is_compacted() {
 
 #[test]
 fn a_restored_founder_keeps_the_new_configuration() {
+    const HOMES: [Home; 5] =
+        [Home::Snapshot, Home::Durable, Home::Records, Home::External, Home::ExternalLive];
     // One of these backups has the founding entry, and no snapshot after it.
-    for wait_ms in (1000..4000).step_by(250) {
+    for (wait_ms, home) in (1000..2500).step_by(250).flat_map(|ms| HOMES.map(|home| (ms, home))) {
         let mut config = Config::plain(Framework::RaftRs, 2);
-        config.nodes.push(config.nodes[0]);
+        config.nodes[0].home = home;
+        config.nodes.push(config.nodes[1]);
         let founder = || Who::Nodes(vec![1]);
         let steps = vec![
             WRITE,
@@ -243,7 +246,7 @@ fn a_restored_founder_keeps_the_new_configuration() {
             PAUSE,
             Step::Restore(founder()),
         ];
-        assert_passed(&run(&Plan { config, steps }, true), &format!("after {wait_ms} ms"));
+        assert_passed(&run(&Plan { config, steps }, true), &format!("{home:?}, after {wait_ms} ms"));
     }
 }
 

@@ -171,6 +171,11 @@ impl<V: Vfs> Group<V> {
         {
             return Ok(founded.conf);
         }
+        self.state_configuration(status)
+    }
+
+    /// The configuration in the state machine's first state, which may be from before a founding. It is empty without such a state.
+    pub(crate) fn state_configuration(&self, status: &GroupStatus) -> Result<ConfState> {
         let declared = self.declared(status)?;
         if let Some((applied, conf)) = &self.resumed
             && *applied > declared.as_ref().map_or(owned_snapshot_index(status), |declared| declared.index)

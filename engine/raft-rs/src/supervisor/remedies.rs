@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Waker};
 use raft::Result;
 use raft::eraftpb::Entry;
 use seawall::replica::Role;
-use seawall::replica::supervised::{Outcome, Remedy, Task, deferred, raw};
+use seawall::replica::supervised::{Outcome, Remedy, Task, deferred, is_replacement, raw};
 use seawall::vfs::Vfs;
 use seawall::{Error, Index, LogId, Lost, Vote, WriteBatch};
 
@@ -117,7 +117,15 @@ impl<V: Vfs> Supervisor<V> {
     /// Whether the state from which the log continues is known to exist. A restore drops the records that describe a state of the
     /// application, which may not have been restored with the store.
     fn has_first_state(&self) -> Result<bool> {
-        Ok(!self.group.initial_configuration(&self.group.status()?)?.voters.is_empty())
+        let group = &self.group;
+        let status = group.status()?;
+        // A restore keeps a founding's configuration, which therefore proves nothing there.
+        let conf = if is_replacement(raw(&group.engine)) {
+            group.state_configuration(&status)?
+        } else {
+            group.initial_configuration(&status)?
+        };
+        Ok(!conf.voters.is_empty())
     }
 
     fn term(&self, index: u64) -> Option<u64> {
