@@ -89,9 +89,12 @@ impl GroupCore {
     /// Reports that a peer has other entries. Returns whether this node must stop.
     ///
     /// A witness returns to a reverted majority, whose nodes must call it back before they believe it. It must not stop first.
-    pub(crate) fn on_other_entries(&mut self, node: u64) -> bool {
-        let may_yield = self.summary_of(node).is_some_and(Summary::is_barred);
-        self.trouble.get_or_insert_default().is_disputed = may_yield;
+    /// That holds even if the entries are those of a member that was never reverted, but has followed one that was.
+    pub(crate) fn on_other_entries(&mut self) -> bool {
+        let trouble = self.trouble.get_or_insert_default();
+        let is_accused = |peer: &Summary| peer.is_barred() || peer.yields();
+        let may_yield = trouble.answers().flat_map(|answer| &answer.summary).any(is_accused);
+        trouble.is_disputed = may_yield;
         !may_yield
     }
 
@@ -105,7 +108,14 @@ impl GroupCore {
     /// Fails if the peers show that this node must stop.
     pub(super) fn review(&self, trouble: &mut Trouble) -> Result<(), Fault> {
         let own = &trouble.own;
-        if own.is_quorum(trouble.answers().filter(|answer| answer.outvotes()).map(|answer| answer.node)) {
+        // No terms are kept for a node that was removed, so a peer that has yet to read its membership cannot compare their
+        // histories. The node must wait to learn of its removal.
+        let is_left_out = !own.members.voters.is_empty() && !own.members.contains(own.node);
+        let conflicts =
+            |answer: &Answer| answer.summary.as_ref().is_some_and(|peer| own.conflicts_with(peer));
+        let refusals =
+            trouble.answers().filter(|answer| answer.outvotes() && (!is_left_out || conflicts(answer)));
+        if own.is_quorum(refusals.map(|answer| answer.node)) {
             return Err(Fault::OtherHistory);
         }
         let earlier = trouble.removed_by.take();
