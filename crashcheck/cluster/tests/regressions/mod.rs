@@ -447,17 +447,10 @@ fn seeds_that_have_failed_pass() {
         (RaftRs, 221_397, "both copies of a vote in the active segment are damaged"),
         (Openraft010, 9_300_254, "a crashed node cannot fetch the entries that its leader has counted"),
         (RaftRs, 11_004_051, "a removed node meets a peer that has yet to read its membership"),
+        (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
     ] {
         let mut plan = Plan::draw(framework, seed);
         plan.config.scrubs_late &= seed >= FIRST_WITH_LATE_SCRUB;
         assert_passed(&run(&plan, false), &format!("{framework}, seed {seed}: {what}"));
     }
-}
-
-#[test]
-fn a_witness_outlasts_the_reverted_node_although_a_third_has_other_entries() {
-    // No node has recorded the leadership in which the fork began, so only the entries show it.
-    let Report { trace, .. } = run(&Plan::draw(Framework::RaftRs, 11_109_069), true);
-    let first_end = trace.iter().find(|line| line.contains("has ended: Fault(OtherHistory)"));
-    assert!(first_end.is_some_and(|line| line.contains("node 3,")), "{}", trace.join("\n"));
 }

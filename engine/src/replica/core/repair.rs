@@ -82,6 +82,8 @@ pub(super) struct Trouble {
     pub(super) needs_fence: bool,
     /// This step has found other entries on a peer that may be about to yield.
     pub(super) is_disputed: bool,
+    /// An earlier step has. That peer may have stopped since, while a member that has followed it still answers.
+    pub(super) was_disputed: bool,
     pub(super) attempt: Attempt,
     /// The leader that has reported this node's removal, and its step count at that time.
     pub(super) removed_by: Option<(u64, u64)>,
@@ -93,7 +95,7 @@ impl Trouble {
         self.tried.clear();
         self.adopted.clear();
         self.uncompared.clear();
-        self.is_disputed = false;
+        self.was_disputed |= std::mem::take(&mut self.is_disputed);
         self.resumed = self.unfinished.take();
         self.fruitless_steps = self.fruitless_steps.saturating_add(1);
     }

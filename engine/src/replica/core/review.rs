@@ -93,7 +93,8 @@ impl GroupCore {
     pub(crate) fn on_other_entries(&mut self) -> bool {
         let trouble = self.trouble.get_or_insert_default();
         let is_accused = |peer: &Summary| peer.is_barred() || peer.yields();
-        let may_yield = trouble.answers().flat_map(|answer| &answer.summary).any(is_accused);
+        let may_yield =
+            trouble.was_disputed || trouble.answers().flat_map(|answer| &answer.summary).any(is_accused);
         trouble.is_disputed = may_yield;
         !may_yield
     }
