@@ -82,7 +82,7 @@ pub(super) struct Trouble {
     pub(super) needs_fence: bool,
     /// This step has found other entries on a peer that may be about to yield.
     pub(super) is_disputed: bool,
-    /// An earlier step has. That peer may have stopped since, while a member that has followed it still answers.
+    /// An earlier step was disputed. That peer may have stopped since, while a member that has followed it still answers.
     pub(super) was_disputed: bool,
     pub(super) attempt: Attempt,
     /// The leader that has reported this node's removal, and its step count at that time.

@@ -90,11 +90,14 @@ impl GroupCore {
     ///
     /// A witness returns to a reverted majority, whose nodes must call it back before they believe it. It must not stop first.
     /// That holds even if the entries are those of a member that was never reverted, but has followed one that was.
-    pub(crate) fn on_other_entries(&mut self) -> bool {
+    pub(crate) fn on_other_entries(&mut self, node: u64) -> bool {
+        let is_peer_barred = self.summary_of(node).is_some_and(Summary::is_barred);
         let trouble = self.trouble.get_or_insert_default();
         let is_accused = |peer: &Summary| peer.is_barred() || peer.yields();
-        let may_yield =
+        let has_seen_accused =
             trouble.was_disputed || trouble.answers().flat_map(|answer| &answer.summary).any(is_accused);
+        // Two reverted nodes see each other accused, but neither is a witness.
+        let may_yield = is_peer_barred || (has_seen_accused && !trouble.own.is_barred());
         trouble.is_disputed = may_yield;
         !may_yield
     }

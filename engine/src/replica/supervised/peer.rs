@@ -274,7 +274,7 @@ impl Supervised {
             // Uncommitted entries may differ, and so may the blank ones of a retracted log.
             let is_committed = index <= commit.min(peer_commit) && !is_retracted;
             let is_fork = has_same_id || (is_committed && own.id.term != copy.id.term);
-            if is_fork && lock(&self.state).core.on_other_entries() {
+            if is_fork && lock(&self.state).core.on_other_entries(node) {
                 self.log_other_entry(node, index);
                 let mark = |replica: &RawReplica| {
                     replica.mark_diverged();

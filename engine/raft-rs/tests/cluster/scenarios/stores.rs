@@ -181,6 +181,28 @@ fn a_fork_is_noticed_however_briefly_either_side_has_run() {
 }
 
 #[test]
+fn two_reverted_nodes_do_not_take_themselves_for_witnesses() {
+    for delay in 0..2 * ROUNDS_PER_STEP {
+        let mut sim = Sim::launched(Mode::StoredSnapshots);
+        let [one, two, three] = [1, 2, 3].map(|id| sim.kill(id));
+        sim.launch(1, one, ALL);
+        sim.launch(2, two.copy(), ALL);
+        sim.launch(3, three.copy(), ALL);
+        sim.write([1]);
+        sim.run(delay / 2);
+        let witness = sim.kill(1);
+        sim.launch(2, two, ALL);
+        sim.launch(3, three, ALL);
+        sim.write([2]);
+        sim.run(delay % 2 * ROUNDS_PER_STEP);
+        sim.launch(1, witness, ALL);
+        sim.run(5 * ROUNDS_PER_STEP);
+        let has_stopped = |id| sim.members[&id].fault == Some(Fault::OtherHistory);
+        assert!(has_stopped(1) || (has_stopped(2) && has_stopped(3)), "delay {delay}");
+    }
+}
+
+#[test]
 fn an_empty_store_takes_nothing_from_a_cluster_that_does_not_reach_it() {
     let mut other = Sim::launched(Mode::StoredSnapshots);
     let mut sim = Sim { rounds: other.rounds, ..Sim::of(other.mode, []) };
