@@ -4,7 +4,7 @@ use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use raft::eraftpb::Snapshot;
+use raft::eraftpb::{Snapshot, SnapshotMetadata};
 use seawall::replica::supervised::{ENTRY_BUDGET_BYTES, Envelope, raw, retained_entries};
 use seawall::replica::{Role, Summary};
 use seawall::vfs::Vfs;
@@ -31,6 +31,10 @@ impl Outgoing {
     pub(super) fn is_idle(&self, steps: u64) -> bool {
         steps.saturating_sub(self.last_used) > IDLE_STEPS
     }
+}
+
+fn describe(metadata: &SnapshotMetadata) -> Fields {
+    vec![field(metadata.index), field(metadata.term), stored_configuration(metadata.get_conf_state())]
 }
 
 impl<V: Vfs> Supervisor<V> {
@@ -106,33 +110,45 @@ impl<V: Vfs> Supervisor<V> {
 
     fn snapshot(&self, min_index: u64, peer: u64) -> raft::Result<Fields> {
         let min_index = min_index.max(self.group.founded_at).max(1);
-        let describe = |index, term, conf| vec![field(index), field(term), conf];
-        if let Some(application) = &self.group.external {
-            let Some(snapshot) = self.group.external_snapshot(&**application, min_index, peer)? else {
-                return Ok(Vec::new());
-            };
-            let (metadata, hash) = (snapshot.get_metadata(), Digest::of(&snapshot.data));
-            let mut answer =
-                describe(metadata.index, metadata.term, stored_configuration(metadata.get_conf_state()));
-            answer.extend([field(snapshot.data.len() as u64), hash.0.into()]);
-            let mut requests = self.requests();
-            requests.outgoing.retain(|other| other.hash != hash);
-            if requests.outgoing.len() == MAX_OUTGOING {
-                requests.outgoing.remove(0);
+        let Some(application) = &self.group.external else {
+            let offer = self.offer_stored(min_index)?;
+            if offer.is_none() {
+                self.group.want_snapshot(min_index, peer);
             }
-            let last_used = self.core.seconds();
-            requests.outgoing.push(Outgoing { snapshot: Arc::new(snapshot), hash, last_used });
-            return Ok(answer);
+            return Ok(offer.unwrap_or_default());
+        };
+        match self.group.external_snapshot(&**application, min_index, peer) {
+            Ok(Some(snapshot)) => Ok(self.offer_external(snapshot)),
+            // A snapshot that has arrived in chunks stays in the store until Raft starts, and may be the last intact copy.
+            missing => match self.offer_stored(min_index)? {
+                Some(offer) => Ok(offer),
+                None => missing.map(|_| Vec::new()),
+            },
         }
+    }
+
+    fn offer_stored(&self, min_index: u64) -> raft::Result<Option<Fields>> {
         let Some(metadata) = self.group.snapshot_metadata()?.filter(|it| it.index >= min_index) else {
-            self.group.want_snapshot(min_index, peer);
-            return Ok(Vec::new());
+            return Ok(None);
         };
         // If a new snapshot is saved in between, the peer refuses the mismatch and asks again.
-        let mut answer =
-            describe(metadata.index, metadata.term, stored_configuration(metadata.get_conf_state()));
-        answer.push(self.core.replica().manifest().map_err(failed)?);
-        Ok(answer)
+        let mut offer = describe(&metadata);
+        offer.push(self.core.replica().manifest().map_err(failed)?);
+        Ok(Some(offer))
+    }
+
+    fn offer_external(&self, snapshot: Snapshot) -> Fields {
+        let hash = Digest::of(&snapshot.data);
+        let mut offer = describe(snapshot.get_metadata());
+        offer.extend([field(snapshot.data.len() as u64), hash.0.into()]);
+        let mut requests = self.requests();
+        requests.outgoing.retain(|other| other.hash != hash);
+        if requests.outgoing.len() == MAX_OUTGOING {
+            requests.outgoing.remove(0);
+        }
+        let last_used = self.core.seconds();
+        requests.outgoing.push(Outgoing { snapshot: Arc::new(snapshot), hash, last_used });
+        offer
     }
 
     fn data(&self, hash: Digest, offset: u64) -> Option<Vec<u8>> {
