@@ -48,7 +48,7 @@ pub(super) use gate::Hold;
 pub(super) use known::{KnownGroups, KnownStores, Predecessor};
 pub(super) use registry::{Registry, Urgency};
 use repair::Trouble;
-pub(super) use review::Answer;
+pub(super) use review::{Answer, Dispute};
 pub(super) use store::StoreCore;
 use tail::Lag;
 pub(super) use types::{Admission, Damage, Facts};

@@ -42,6 +42,11 @@ pub enum Objection {
         /// The caller.
         peer: u64,
     },
+    /// Too few peers to outvote this node have other entries under the same ids.
+    OtherEntries {
+        /// The peers.
+        peers: Vec<u64>,
+    },
 }
 
 impl fmt::Display for Objection {
@@ -89,6 +94,12 @@ impl fmt::Display for Objection {
                 f,
                 "node {peer} reports that this store is an old copy, but does not answer at its address in the membership. Check \
                  that this node can reach it there, or stop the caller if it is a copy of that node"
+            ),
+            Self::OtherEntries { peers } => write!(
+                f,
+                "nodes {peers:?} have a different history, because some member was reverted. Keep all directories, and start the \
+                 members that are down. If this node is right, start those nodes on empty directories. If their right \
+                 volumes are back and this persists, restart this node"
             ),
         }
     }

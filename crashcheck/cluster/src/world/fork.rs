@@ -192,6 +192,9 @@ impl World {
         let group = self.group;
         let holders = self.holders_of_writes(start, abandoned.volumes.keys().copied());
         self.env.history(group, |history| history.reverted = abandoned.volumes.keys().copied().collect());
+        if fork == Fork::RevertedFollower && self.env.percent(50) {
+            self.meet_only_the_follower(&abandoned).await;
+        }
         // One witness must be enough. Several may be a quorum, which rightly goes on with the abandoned history.
         abandoned.absent.iter().take(1).for_each(|id| self.start_soon(*id));
         self.wait(MEETING).await;
@@ -233,6 +236,14 @@ impl World {
             abandoned.absent.iter().for_each(|id| self.crash(*id, Exit::Kill, None));
             self.settle().await;
         }
+    }
+
+    /// Lets the witness meet the node that has followed the reverted ones, before those are back.
+    async fn meet_only_the_follower(&mut self, abandoned: &Abandoned) {
+        abandoned.volumes.keys().for_each(|id| self.crash(*id, Exit::Kill, None));
+        abandoned.absent.iter().for_each(|id| self.start_soon(*id));
+        self.wait(MEETING / 2).await;
+        abandoned.volumes.keys().for_each(|id| self.start_soon(*id));
     }
 
     /// Requires that the old stores stay out of service without their witnesses, and that the right ones serve again.

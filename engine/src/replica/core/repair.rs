@@ -11,6 +11,7 @@
 //! A step tries each remedy at most once.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use super::gate::Attempt;
 use super::rejoin::object;
@@ -81,9 +82,9 @@ pub(super) struct Trouble {
     pub(super) reported_gap: Option<u64>,
     pub(super) needs_fence: bool,
     /// This step has found other entries on a peer that may be about to yield.
-    pub(super) is_disputed: bool,
-    /// An earlier step was disputed. That peer may have stopped since, while a member that has followed it still answers.
-    pub(super) was_disputed: bool,
+    pub(super) awaits_yield: bool,
+    /// The current peers on which any step has found another entry, with its index. A compaction or an absence only hides that.
+    pub(super) rivals: BTreeMap<u64, u64>,
     pub(super) attempt: Attempt,
     /// The leader that has reported this node's removal, and its step count at that time.
     pub(super) removed_by: Option<(u64, u64)>,
@@ -95,7 +96,7 @@ impl Trouble {
         self.tried.clear();
         self.adopted.clear();
         self.uncompared.clear();
-        self.was_disputed |= std::mem::take(&mut self.is_disputed);
+        self.awaits_yield = false;
         self.resumed = self.unfinished.take();
         self.fruitless_steps = self.fruitless_steps.saturating_add(1);
     }
@@ -111,6 +112,10 @@ impl Trouble {
 
     pub(super) fn add_answer(&mut self, own: &Summary, answer: Answer) {
         self.own.clone_from(own);
+        // A replacement has lost that entry, and a stale peer compares its own before it votes again.
+        if answer.summary.as_ref().is_some_and(|peer| peer.is_recovering) {
+            self.rivals.remove(&answer.node);
+        }
         if self.uncompared.contains(&answer.node) {
             return;
         }
@@ -364,12 +369,14 @@ impl GroupCore {
     fn prepare(&mut self, trouble: &mut Trouble, store: &mut StoreCore, facts: &Facts) -> Step {
         if let Some(objection) = store.registry.objection() {
             return object(objection.clone());
-        } else if trouble.is_disputed || trouble.answers().any(Answer::yields) {
+        } else if trouble.awaits_yield || trouble.answers().any(Answer::yields) {
             return object(Objection::SecondCluster);
         }
         let has_own_history = !facts.is_recovering() && !facts.is_retracted();
         if has_own_history && let Some(step) = self.compare_last_entries(trouble, facts) {
             return step;
+        } else if !trouble.rivals.is_empty() {
+            return object(Objection::OtherEntries { peers: trouble.rivals.keys().copied().collect() });
         } else if !trouble.uncompared.is_empty() && self.awaits(Wait::Comparison, store) {
             return wait(Obstacle::CutWrite { absent: trouble.uncompared.clone() });
         }

@@ -30,14 +30,32 @@ impl Answer {
         self.summary.as_ref().is_some_and(Summary::yields)
     }
 
-    /// Whether it is a refusal that counts. That of an old copy does not.
-    fn outvotes(&self) -> bool {
-        !self.is_admitted && self.summary.as_ref().is_some_and(|peer| !peer.yields() && !peer.is_recovering)
+    /// Whether its refusal would count. That of an old copy does not.
+    fn may_outvote(&self) -> bool {
+        self.summary.as_ref().is_some_and(|peer| !peer.yields() && !peer.is_recovering)
     }
 
     /// Whether it may mean that this node must stop.
     pub(super) fn is_suspicious(&self, own: &Summary) -> bool {
         !self.is_admitted || self.admitted().is_some_and(|peer| peer.may_have_removed(own))
+    }
+}
+
+/// What other entries on a peer mean for this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Dispute {
+    /// It waits, and the operator should learn why.
+    Begins,
+    Continues,
+    /// It must stop for good.
+    Lost,
+}
+
+impl Trouble {
+    /// Whether a peer that no witness accuses still has another entry. It may have its right volume back, so this step must have
+    /// compared them again.
+    fn is_rival(&self, peer: &Summary) -> bool {
+        self.rivals.contains_key(&peer.node) && !peer.is_barred() && self.has_compared(peer.node)
     }
 }
 
@@ -53,6 +71,7 @@ impl GroupCore {
         };
         let comparison = |peer: &Summary| {
             let is_due = match [knows_last(&trouble.own), knows_last(peer)] {
+                _ if trouble.rivals.contains_key(&peer.node) => true,
                 [true, true] => facts.is_stale(),
                 [false, false] => self.library == Library::RaftRs,
                 _ => true,
@@ -86,26 +105,37 @@ impl GroupCore {
         self.awaits(Wait::Leader, store)
     }
 
-    /// Reports that a peer has other entries. Returns whether this node must stop.
+    /// Reports that a peer has another entry at this index.
     ///
-    /// A witness returns to a reverted majority, whose nodes must call it back before they believe it. It must not stop first.
-    /// That holds even if the entries are those of a member that was never reverted, but has followed one that was.
-    pub(crate) fn on_other_entries(&mut self, node: u64) -> bool {
+    /// The peer may never have been reverted, but have followed a node that was, and that is down now. This node may be the only
+    /// witness of that, so it waits, and stops only if it is stale itself or a quorum has other entries.
+    pub(crate) fn on_other_entry(&mut self, node: u64, index: u64) -> Dispute {
         let is_peer_barred = self.summary_of(node).is_some_and(Summary::is_barred);
         let trouble = self.trouble.get_or_insert_default();
-        let is_accused = |peer: &Summary| peer.is_barred() || peer.yields();
-        let has_seen_accused =
-            trouble.was_disputed || trouble.answers().flat_map(|answer| &answer.summary).any(is_accused);
-        // Two reverted nodes see each other accused, but neither is a witness.
-        let may_yield = is_peer_barred || (has_seen_accused && !trouble.own.is_barred());
-        trouble.is_disputed = may_yield;
-        !may_yield
+        if is_peer_barred {
+            trouble.awaits_yield = true;
+            Dispute::Continues
+        } else if trouble.own.is_barred() {
+            Dispute::Lost
+        } else if trouble.rivals.insert(node, index).is_none() {
+            Dispute::Begins
+        } else {
+            Dispute::Continues
+        }
+    }
+
+    /// Reports that a peer's entry at this index shows no fork.
+    pub(crate) fn on_compatible_entry(&mut self, node: u64, index: u64) {
+        if let Some(trouble) = self.trouble.as_mut().filter(|it| it.rivals.get(&node) == Some(&index)) {
+            trouble.rivals.remove(&node);
+        }
     }
 
     /// Whether a peer that this step has refused began with the same history.
     pub(crate) fn has_diverged(&self) -> bool {
         self.trouble.as_ref().is_some_and(|trouble| {
-            trouble.answers().flat_map(|it| &it.summary).any(|peer| trouble.own.has_diverged_from(peer))
+            let mut peers = trouble.answers().flat_map(|it| &it.summary);
+            !trouble.rivals.is_empty() || peers.any(|peer| trouble.own.has_diverged_from(peer))
         })
     }
 
@@ -117,8 +147,11 @@ impl GroupCore {
         let is_left_out = !own.members.voters.is_empty() && !own.members.contains(own.node);
         let conflicts =
             |answer: &Answer| answer.summary.as_ref().is_some_and(|peer| own.conflicts_with(peer));
-        let refusals =
-            trouble.answers().filter(|answer| answer.outvotes() && (!is_left_out || conflicts(answer)));
+        let refuses = |answer: &Answer| match answer.admitted() {
+            Some(peer) => trouble.is_rival(peer),
+            None => !answer.is_admitted && (!is_left_out || conflicts(answer)),
+        };
+        let refusals = trouble.answers().filter(|answer| answer.may_outvote() && refuses(answer));
         if own.is_quorum(refusals.map(|answer| answer.node)) {
             return Err(Fault::OtherHistory);
         }

@@ -9,6 +9,7 @@ use seawall_format::types::{Digest, Entry, Index};
 use super::{ENTRY_BUDGET_BYTES, Outcome, STEP_BYTES, Supervised, Task};
 use crate::log::repair::Proof;
 use crate::replica::RawReplica;
+use crate::replica::core::Dispute;
 use crate::sync::lock;
 use crate::types::error::Error;
 
@@ -247,7 +248,7 @@ impl Supervised {
         Ok(Outcome::Finished)
     }
 
-    /// Returns whether one of the copies differs from the stored entry. If that shows a fork, the group has diverged.
+    /// Returns whether one of the copies differs from the stored entry, and reports a fork to the core.
     async fn find_difference<P: Peer>(
         &self,
         node: u64,
@@ -268,23 +269,37 @@ impl Supervised {
             };
             let Some(own) = peer.on_disk(read).await?.pop() else { continue };
             let has_same_id = (own.id, own.leader) == (copy.id, copy.leader);
-            if has_same_id && !log.differ(&own, &copy) {
-                continue;
-            }
             // Uncommitted entries may differ, and so may the blank ones of a retracted log.
             let is_committed = index <= commit.min(peer_commit) && !is_retracted;
-            let is_fork = has_same_id || (is_committed && own.id.term != copy.id.term);
-            if is_fork && lock(&self.state).core.on_other_entries(node) {
-                self.log_other_entry(node, index);
-                let mark = |replica: &RawReplica| {
-                    replica.mark_diverged();
-                    Ok(())
-                };
-                peer.on_disk(mark).await?;
+            let is_fork = if has_same_id {
+                log.differ(&own, &copy)
+            } else {
+                is_committed && own.id.term != copy.id.term
+            };
+            if is_fork {
+                return self.on_fork(node, peer, index).await.map(|()| true);
             }
-            return Ok(true);
+            lock(&self.state).core.on_compatible_entry(node, index);
+            if !has_same_id {
+                return Ok(true);
+            }
         }
         Ok(false)
+    }
+
+    async fn on_fork<P: Peer>(&self, node: u64, peer: &mut P, index: u64) -> Result<(), P::Error> {
+        let dispute = lock(&self.state).core.on_other_entry(node, index);
+        if dispute != Dispute::Continues {
+            self.log_other_entry(node, index);
+        }
+        if dispute == Dispute::Lost {
+            let mark = |replica: &RawReplica| {
+                replica.mark_diverged();
+                Ok(())
+            };
+            peer.on_disk(mark).await?;
+        }
+        Ok(())
     }
 
     fn log_other_entry(&self, peer: u64, index: u64) {
