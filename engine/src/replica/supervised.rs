@@ -468,14 +468,7 @@ impl Supervised {
 
     /// As [`Replica::compaction_limit`]. Touches the disk only to record the end of a term.
     pub fn compaction_limit(&self, wanted: u64) -> u64 {
-        if let Ok(mut facts) = self.current_facts() {
-            // The application may snapshot a new leader's first entry before a step has seen it committed.
-            if let Ok(term) = self.replica.engine.term(self.replica.log, Index(wanted.max(facts.commit))) {
-                facts.commit = wanted.max(facts.commit);
-                facts.commit_term = term.0;
-            }
-            self.record_terms(&facts);
-        }
+        self.record_terms_before(wanted);
         let own = self.with(|core, store| core.outline(store));
         let own = Summary { is_low_on_space: self.replica.engine.is_low_on_space(), ..own };
         self.replica.compaction_limit(Index(wanted), &own, &self.peers()).0

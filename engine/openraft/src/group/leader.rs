@@ -1,4 +1,4 @@
-//! Has the supervisor record a leadership before Raft stores its first entry.
+//! Has the supervisor record a leadership before Raft stores its first entry, and its end before Raft purges the last.
 //!
 //! Two pasts with equal log ids differ in the ids of their leaderships. A leader draws its id, and a follower fetches it with a
 //! probe. The record precedes the entry in the log, and shares its fsync.
@@ -65,6 +65,16 @@ impl<V: Vfs> Group<V> {
             core.begin_leadership(id.term, id.node);
         }
         Ok(())
+    }
+
+    /// Called before each purge. If the application keeps its Raft, openraft purges without asking the supervisor.
+    pub(super) fn record_terms(&self, upto: Id) {
+        let index = upto.stored().index;
+        let core = self.leader_recorder.state().core.upgrade();
+        // A leader's snapshot may replace entries that were never committed.
+        if let Some(core) = core.filter(|_| self.id_at(index).is_ok_and(|own| own == upto)) {
+            core.record_terms_before(index.0);
+        }
     }
 
     async fn ask_leader(&self, leader: u64) {

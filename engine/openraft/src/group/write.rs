@@ -270,6 +270,7 @@ impl<V: Vfs> Group<V> {
     }
 
     async fn compact(&self, upto: Id, changes: Changes) -> io::Result<()> {
+        self.record_terms(upto);
         let Some(batch) = self.compaction(upto, &changes)? else { return Ok(()) };
         self.submit(batch).await.map(drop)
     }

@@ -259,7 +259,8 @@ impl GroupCore {
             });
         contact.standing =
             answer.is_admitted.then(|| answer.summary.as_ref().map_or(Standing::ASSUMED, Standing::of));
-        contact.commit = contact.standing.map_or(contact.commit, |standing| standing.commit);
+        // A peer without a supervisor may lag by any number of terms, and needs them as its proof once it has one.
+        contact.commit = answer.admitted().map_or(contact.commit, |peer| peer.commit);
         if let Some(peer) = answer.admitted().filter(|peer| peer.members.index > own.members.index) {
             peer.members.voters.iter().chain(&peer.members.learners).for_each(|node| self.add_contact(*node));
         }

@@ -80,7 +80,7 @@ impl Supervised {
     }
 
     /// Records where the previous term has ended, before a compaction can hide that.
-    pub(super) fn record_terms(&self, facts: &Facts) {
+    fn record_terms(&self, facts: &Facts) {
         if !facts.is_retracted()
             && lock(&self.state).recorded_commit_term != facts.commit_term
             && let Ok(own) = self.replica.complete(Summary { commit: facts.commit, ..Summary::default() })
@@ -88,6 +88,17 @@ impl Supervised {
         {
             lock(&self.state).recorded_commit_term = facts.commit_term;
         }
+    }
+
+    /// The same before a compaction up to this committed index. The application may snapshot a new leader's first entry before a
+    /// step has seen it committed.
+    pub fn record_terms_before(&self, index: u64) {
+        let Ok(mut facts) = self.current_facts() else { return };
+        if let Ok(term) = self.replica.engine.term(self.replica.log, Index(index.max(facts.commit))) {
+            facts.commit = index.max(facts.commit);
+            facts.commit_term = term.0;
+        }
+        self.record_terms(&facts);
     }
 
     /// Records what this node has begun as the leader, and the terms that have ended.
