@@ -7,6 +7,7 @@ use seawall::Error;
 use seawall::replica::Fault;
 
 use super::history::History;
+use super::tail::LostTail;
 use crate::application::{Context, End};
 use crate::env::lock;
 use crate::report::{Event, Excuse, Kind};
@@ -47,6 +48,13 @@ impl Context {
             Error::CommitOutOfRange { group, .. } if self.has_just_lost_tail(group.0) => {
                 Some(Excuse::ReportedDamage)
             }
+            // It has truncated its corrupt copy, because nodes that have forgotten the entry said that they lack it. The store did
+            // not know how far the state machine was, so only the start shows that, and is refused.
+            Error::CommitOutOfRange { group, last, .. }
+                if exposure.media_fault && self.has_peer_forgotten(group.0, last.0 + 1) =>
+            {
+                Some(Excuse::AboveWatermark)
+            }
             // A replacement that applies its log for a corrupt peer must not vote.
             Error::Recovering { group } if self.has_had_corrupt_peer(group.0) => Some(Excuse::ReportedDamage),
             Error::Recovering { group } if self.may_have_gone_on_alone(group.0) => Some(Excuse::OldCopy),
@@ -80,6 +88,13 @@ impl Context {
             .any(|it| it.node == self.node && it.group == group && it.opened_at == now && !it.saw_tear)
     }
 
+    fn has_peer_forgotten(&self, group: u64, index: u64) -> bool {
+        let has_forgotten = |it: &LostTail| it.is_excused == Some(true) && it.index >= index;
+        lock(&self.env.lost_tails)
+            .iter()
+            .any(|it| it.node != self.node && it.group == group && has_forgotten(it))
+    }
+
     /// Such a node may have been the only one with the history id.
     fn has_left_in_first_term(&self, group: u64) -> bool {
         let stored = self.env.process(self.node).and_then(|process| process.stored(group));
@@ -104,8 +119,11 @@ impl Context {
         let was_removed = memberships.iter().any(|members| !members.contains(self.node));
         let had_other_voters =
             self.disk.exposure().amnesia && memberships.iter().any(|it| it.voters != memberships[0].voters);
-        let lags_more =
-            |node: &u64| *node != self.node && commit_of(*node).is_none_or(|other| other < commit);
+        // A member without a supervisor reports no commit index.
+        let may_lag = |node: u64| {
+            self.env.config.habits(node).starts_unsupervised || commit_of(node).is_none_or(|it| it < commit)
+        };
+        let lags_more = |node: &u64| *node != self.node && may_lag(*node);
         let had_no_room =
             self.env.members(group).all().iter().any(lags_more) && terms_after(0) > newest + older;
         let is_forgotten = terms > newest && (was_removed || had_other_voters || had_no_room);

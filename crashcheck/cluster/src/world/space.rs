@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::World;
-use crate::config::SpaceCheck;
+use crate::config::{Framework, SpaceCheck};
 use crate::report::{Event, Kind};
 use crate::state::Nodes;
-use crate::step::{MessageFaults, Step, Who};
+use crate::step::{Exit, MessageFaults, Step, Who};
 
 const FREE_SEGMENTS: u64 = 6;
 const WRITES_PER_SEGMENT: u64 = 8;
@@ -43,6 +43,29 @@ impl World {
             self.write_half_a_segment().await;
         }
         self.env.count(Event::FilledWithOwnData);
+        self.restart_blocked_nodes().await;
+    }
+
+    /// openraft cannot purge while an append waits for space, and the adapter can only if the snapshot is in the store. So if such
+    /// an application keeps its Raft, the operator must restart it.
+    async fn restart_blocked_nodes(&mut self) {
+        let config = &self.env.config;
+        let mut nodes = self.running_members(self.group);
+        nodes.retain(|id| {
+            config.framework != Framework::RaftRs
+                && config.has_own_snapshots(*id)
+                && config.habits(*id).keeps_raft
+        });
+        if nodes.is_empty() {
+            return;
+        }
+        self.wait(COMPACTION_TIMEOUT).await;
+        for id in nodes {
+            let view = self.env.process(id).and_then(|it| it.application.view(self.group));
+            if view.is_some_and(|view| view.waiting.is_some()) {
+                self.crash(id, Exit::Kill, Some(Duration::ZERO));
+            }
+        }
     }
 
     fn starts(&self, node: u64) -> u64 {

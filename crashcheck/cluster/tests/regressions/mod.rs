@@ -447,6 +447,11 @@ fn seeds_that_have_failed_pass() {
         (RaftRs, 221_397, "both copies of a vote in the active segment are damaged"),
         (Openraft010, 9_300_254, "a crashed node cannot fetch the entries that its leader has counted"),
         (RaftRs, 11_004_051, "a removed node meets a peer that has yet to read its membership"),
+        (RaftRs, 11_106_882, "peers that have forgotten an entry let a node truncate what it has applied"),
+        (RaftRs, 11_108_976, "the last intact snapshot is in the store of an application that keeps its own"),
+        (Openraft09, 11_201_075, "a kept Raft with its own snapshots waits for space"),
+        (Openraft010, 20_000_691, "a member lags by ten terms before it has a supervisor"),
+        (Openraft010, 20_000_719, "a kept Raft purges the end of a term before the next step"),
         (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
     ] {
         let mut plan = Plan::draw(framework, seed);
