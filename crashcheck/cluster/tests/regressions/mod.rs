@@ -452,6 +452,7 @@ fn seeds_that_have_failed_pass() {
         (Openraft09, 11_201_075, "a kept Raft with its own snapshots waits for space"),
         (Openraft010, 20_000_691, "a member lags by ten terms before it has a supervisor"),
         (Openraft010, 20_000_719, "a kept Raft purges the end of a term before the next step"),
+        (Openraft09, 21_000_767, "the peers lose their copies during a step that slow calls prolong"),
         (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
     ] {
         let mut plan = Plan::draw(framework, seed);

@@ -76,6 +76,8 @@ pub(super) struct Trouble {
     sharing: Sharing,
     /// The second in which the state machine was asked for a snapshot.
     pub(super) saved_at: Option<u32>,
+    /// That snapshot is overdue, no copy has helped, and a peer had all the corrupt data.
+    may_give_up: bool,
     /// The second in which a peer first needed this replacement to apply its log.
     pub(super) replay_needed_at: Option<u32>,
     /// The end of the missing entries that prevent that, once they have been logged.
@@ -104,6 +106,7 @@ impl Trouble {
     pub(super) fn on_start_or_stop(&mut self) {
         self.forget_log();
         self.saved_at = None;
+        self.may_give_up = false;
     }
 
     fn forget_log(&mut self) {
@@ -182,6 +185,7 @@ impl Trouble {
         self.lost = lost.to_vec();
         self.fruitless_steps = 0;
         self.saved_at = None;
+        self.may_give_up = false;
         self.resumed = None;
         self.unfinished.take_if(|remedy| matches!(remedy, Remedy::FetchSnapshot { .. }));
     }
@@ -400,10 +404,18 @@ impl GroupCore {
         facts: &Facts,
         damage: &Damage,
     ) -> Result<Step, Fault> {
+        // Slow calls for copies can make a step's answers many seconds old, and the peer may have lost its own copy since. So the
+        // state machine is given up only in the next step, right after the probes.
+        let has_fresh_answers = !trouble.tried.iter().any(|remedy| matches!(remedy, Remedy::Ask(..)));
+        let is_due = trouble.may_give_up && trouble.resumed.is_none() && has_fresh_answers;
+        if is_due && self.may_rely_on_peer(trouble, damage) {
+            return Ok(Step::Done(Directive::Stop));
+        }
         if let Some(step) = trouble.untried(trouble.resumed).or_else(|| trouble.copy(store, damage)) {
             return Ok(step);
         }
         if self.should_save(trouble, damage) {
+            trouble.may_give_up = self.may_rely_on_peer(trouble, damage);
             // openraft cannot build the snapshot while it waits to read a corrupt entry.
             let replacement = trouble.untried(trouble.replacements(damage).filter(|_| self.raft.is_some()));
             return Ok(replacement.unwrap_or(Step::Done(Directive::Save)));
@@ -431,16 +443,20 @@ impl GroupCore {
         Ok(wait(Obstacle::NoIntactCopy { lost, answered: trouble.answered() }))
     }
 
+    /// Whether a running state machine has had its time for a snapshot, and a peer has all the corrupt data that it holds.
+    fn may_rely_on_peer(&self, trouble: &Trouble, damage: &Damage) -> bool {
+        let Some((raft, saved_at)) = self.raft.zip(trouble.saved_at) else { return false };
+        let last_corrupt = damage.entries().last().map_or(0, |range| *range.end());
+        let held = last_corrupt.min(raft.applied).max(trouble.snapshot);
+        let is_blocking = self.library == Library::RaftRs || last_corrupt > raft.applied;
+        let limit = if is_blocking || self.is_shutting_down { BLOCKING_SAVE_SECONDS } else { SAVE_SECONDS };
+        self.seconds - saved_at >= limit && trouble.summaries().any(|peer| has_intact_state(peer, held))
+    }
+
     fn should_save(&self, trouble: &mut Trouble, damage: &Damage) -> bool {
         if let Some(raft) = self.raft {
-            let last_corrupt = damage.entries().last().map_or(0, |range| *range.end());
-            let held = last_corrupt.min(raft.applied).max(trouble.snapshot);
-            let is_blocking = self.library == Library::RaftRs || last_corrupt > raft.applied;
-            let limit =
-                if is_blocking || self.is_shutting_down { BLOCKING_SAVE_SECONDS } else { SAVE_SECONDS };
-            let is_overdue = self.seconds - *trouble.saved_at.get_or_insert(self.seconds) >= limit;
-            return trouble.is_held_by(raft.applied, damage)
-                && !(is_overdue && trouble.summaries().any(|peer| has_intact_state(peer, held)));
+            trouble.saved_at.get_or_insert(self.seconds);
+            return trouble.is_held_by(raft.applied, damage);
         }
         let Some(applied) = self.kept_applied else { return false };
         let is_due = match trouble.saved_at {
@@ -463,59 +479,63 @@ impl GroupCore {
 mod tests {
     use seawall_format::types::{GroupId, Index};
 
+    use super::Directive::{Save, Stop};
     use super::*;
     use crate::replica::core::RaftState;
     use crate::replica::extension::Extension;
 
-    /// What a running openraft group does after it has waited for a snapshot for some seconds. It has applied its corrupt entry 5.
-    fn after_waiting(seconds: u32, first_corrupt_on_peer: u64, is_shutting_down: bool) -> Vec<Step> {
+    /// How each step of a running openraft group ends, after it has waited for a snapshot for some seconds. It has applied its
+    /// corrupt entry 5. In each step, the peer reports its own first corrupt entry.
+    fn after_waiting(
+        seconds: u32,
+        first_corrupt_on_peer: [u64; 2],
+        is_shutting_down: bool,
+    ) -> [Directive; 2] {
         let group = GroupId(1);
         let raft = Some(RaftState { applied: 9, ..RaftState::default() });
         let core =
             GroupCore { raft, seconds, is_shutting_down, ..GroupCore::new(group, 1, Library::Openraft) };
         let lost = vec![Lost::Entries { group, from: Index(5), to: Index(5), term: None }];
         let damage = Damage { lost, groups: 1, ..Damage::default() };
-        let extension = Extension {
-            is_corrupt: true,
-            first_corrupt: Some(first_corrupt_on_peer),
-            ..Extension::default()
-        };
-        let summary = Some(Summary {
-            node: 2,
-            commit: 9,
-            last: 9,
-            extension: Some(extension.into()),
-            ..Summary::default()
-        });
-        let mut trouble = Trouble {
-            answers: vec![Answer { node: 2, summary, is_admitted: true, steps: None }],
-            tried: vec![Remedy::Ask(2, Task::CopyEntries { is_shared: false })],
-            saved_at: Some(0),
-            fruitless_steps: seconds,
-            ..Trouble::default()
-        };
-        let mut steps = Vec::new();
-        loop {
-            steps.push(
-                core.repair(&mut trouble, &mut StoreCore::default(), &Facts::default(), &damage).unwrap(),
-            );
-            let Some(Step::Try(remedy)) = steps.last() else { return steps };
-            trouble.tried.push(*remedy);
-        }
+        let mut trouble = Trouble { saved_at: Some(0), fruitless_steps: seconds, ..Trouble::default() };
+        first_corrupt_on_peer.map(|index| {
+            let extension =
+                Extension { is_corrupt: true, first_corrupt: Some(index), ..Extension::default() };
+            let summary = Summary {
+                node: 2,
+                commit: 9,
+                last: 9,
+                extension: Some(extension.into()),
+                ..Summary::default()
+            };
+            trouble.begin_step();
+            trouble.answers =
+                vec![Answer { node: 2, summary: Some(summary), is_admitted: true, steps: None }];
+            loop {
+                match core
+                    .repair(&mut trouble, &mut StoreCore::default(), &Facts::default(), &damage)
+                    .unwrap()
+                {
+                    Step::Try(remedy) => trouble.tried.push(remedy),
+                    Step::Done(directive) => return directive,
+                    Step::Probe { .. } => unreachable!("the peer has answered"),
+                }
+            }
+        })
     }
 
     #[test]
-    fn a_state_machine_that_cannot_be_saved_ends_only_if_a_peer_has_its_data() {
-        assert_eq!(after_waiting(SAVE_SECONDS, 6, false), [Step::Done(Directive::Stop)]);
-        let keeps_it = [Step::Try(Remedy::Ask(2, Task::ReplaceEntries)), Step::Done(Directive::Save)];
-        assert_eq!(after_waiting(SAVE_SECONDS, 5, false), keeps_it);
-        assert_eq!(after_waiting(SAVE_SECONDS, 5, true), keeps_it);
+    fn a_state_machine_that_cannot_be_saved_ends_only_if_a_peer_still_has_its_data() {
+        assert_eq!(after_waiting(SAVE_SECONDS, [6, 6], false), [Save, Stop]);
+        assert_eq!(after_waiting(SAVE_SECONDS, [6, 5], false), [Save, Save]);
+        assert_eq!(after_waiting(SAVE_SECONDS, [5, 5], false), [Save, Save]);
+        assert_eq!(after_waiting(SAVE_SECONDS, [5, 5], true), [Save, Save]);
     }
 
     #[test]
     fn a_shutdown_relies_on_a_peer_sooner() {
-        assert_eq!(after_waiting(BLOCKING_SAVE_SECONDS, 6, false), [Step::Done(Directive::Save)]);
-        assert_eq!(after_waiting(BLOCKING_SAVE_SECONDS, 6, true), [Step::Done(Directive::Stop)]);
+        assert_eq!(after_waiting(BLOCKING_SAVE_SECONDS, [6, 6], false), [Save, Save]);
+        assert_eq!(after_waiting(BLOCKING_SAVE_SECONDS, [6, 6], true), [Save, Stop]);
     }
 
     #[test]
