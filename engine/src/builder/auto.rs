@@ -19,6 +19,8 @@ use crate::vfs::DynVfs;
 
 /// Log filters of applications match this released name.
 const LOG_TARGET: &str = "seawall::engine::builder::auto";
+const OLD_COPY: &str =
+    "the guard file shows that this store is an old copy; run it under a supervisor, which lets it catch up";
 
 impl Plan<'_> {
     /// Opens the store, and creates it first if there is none.
@@ -71,7 +73,7 @@ impl Plan<'_> {
         let guarded =
             if is_readable { Self { only_checks_guard: true, ..self.clone() } } else { unguarded.clone() };
         let mut is_refused = false;
-        let (mut engine, report) = match guarded.open() {
+        let (mut engine, mut report) = match guarded.open() {
             Err(Error::NotAStore { .. } | Error::CreationIncomplete) => {
                 clear_if_never_opened(vfs);
                 self.create_replacement(options)?;
@@ -99,6 +101,11 @@ impl Plan<'_> {
             None if is_unknown => engine.guard_hold = GuardHold::new(true, None),
             None => {}
         }
+        // The application may start Raft without stepping its supervisor.
+        if engine.does_guard_object() {
+            engine.hold_voters();
+        }
+        report.warn(is_refused.then_some(OLD_COPY));
         Ok((engine, report))
     }
 }
@@ -157,6 +164,39 @@ mod tests {
             assert_eq!(start(2, 1).is_ok(), is_replaced, "{content}");
             assert_eq!(start(1, 1).unwrap().groups().is_empty(), is_replaced, "{content}");
         }
+    }
+
+    #[test]
+    fn an_old_copy_that_only_the_guard_file_shows_does_not_vote_without_a_supervisor() {
+        let root = tempfile::tempdir().unwrap();
+        let (dir, image) = (root.path().join("store"), root.path().join("image"));
+        let options = CreateOptions { segment_bytes: 128 << 10, ..CreateOptions::new(7, 1) };
+        let builder = crate::Engine::builder().supervised();
+        let group = crate::GroupId(1);
+        let vote = |engine: &crate::Engine, term| {
+            let mut batch = crate::WriteBatch::new();
+            batch.vote(group, crate::Vote::new(term, 0, []));
+            engine.write(batch).map(drop)
+        };
+        builder.create(&dir, &options).unwrap();
+        for term in [1, 2] {
+            let (engine, _) = builder.open(&dir).unwrap();
+            if term == 1 {
+                engine.create_group(group).unwrap();
+            }
+            vote(&engine, term).unwrap();
+            engine.close().unwrap();
+            if term == 1 {
+                std::fs::create_dir(&image).unwrap();
+                for file in dir.read_dir().unwrap().map(|it| it.unwrap()).filter(|it| it.path().is_file()) {
+                    std::fs::copy(file.path(), image.join(file.file_name())).unwrap();
+                }
+            }
+        }
+        std::fs::remove_dir_all(&dir).and_then(|()| std::fs::rename(&image, &dir)).unwrap();
+        let (engine, report) = builder.open_auto(&dir, &options).unwrap();
+        assert_eq!(report.caveat, Some(OLD_COPY));
+        assert!(matches!(vote(&engine, 2), Err(Error::Recovering { .. })));
     }
 
     #[test]

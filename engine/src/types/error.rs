@@ -267,7 +267,7 @@ pub enum Error {
     /// The store replaces a lost one or is an old copy, and the group accepts no votes or entries until it
     /// has caught up. A group whose history has diverged from its peers' is refused in the same way.
     #[error(
-        "group {group} is recovering from the loss of its store; have the cluster commit its `rejoin_token`, then pass the committed entries to `catch_up`. If the store is an old copy, run it under a supervisor"
+        "group {group} is recovering from the loss of its store; have the cluster commit its `rejoin_token`, then pass the committed entries to `catch_up`. A supervisor does that, also for a new store or an old copy: wait until it starts Raft"
     )]
     Recovering {
         /// The group.

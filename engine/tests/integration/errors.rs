@@ -82,6 +82,17 @@ impl tracing::Subscriber for NoWarnings {
 }
 
 #[test]
+#[should_panic(expected = "there is no guard file")]
+fn a_log_without_a_vote_warns_of_a_missing_guard_file() {
+    let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
+    engine.append(G, &[seawall::Entry::command(1, 1, *b"entry")]).unwrap();
+    engine.close().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let builder = seawall::Engine::builder().options(without_threads()).guard_file(dir.path().join("guard"));
+    tracing::subscriber::with_default(NoWarnings, || builder.open_in(vfs).unwrap());
+}
+
+#[test]
 fn a_new_store_logs_no_warning() {
     tracing::subscriber::with_default(NoWarnings, || {
         with_group(&segments_of(64 << 10), without_threads()).1.close().unwrap()
