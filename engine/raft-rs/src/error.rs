@@ -75,7 +75,7 @@ pub enum UsageError {
     },
     /// The state machine at [`Group::start`](crate::Group::start) has applied entries that the log does not have.
     #[error(
-        "group {group}: the state machine is at index {applied}, but the log ends at {last}; check that both are this node's, and use an older state machine or replace the node"
+        "group {group}: the state machine is at index {applied}, but the log ends at {last}; check that both are this node's, and use an older state machine, or replace the node and empty its state machine too"
     )]
     StateMachineAhead {
         /// The id of the group.

@@ -124,7 +124,7 @@ impl<V: Vfs> Supervisor<V> {
             group: group.clone(),
             node,
             seeds: Vec::new(),
-            wrong_node: members::other_owner(group, node).map(|stored| Fault::WrongNode { node, stored }),
+            wrong_node: group.other_owner(node).map(|stored| Fault::WrongNode { node, stored }),
         }
     }
 

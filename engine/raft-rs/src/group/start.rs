@@ -10,6 +10,7 @@ use raft::{Config, RawNode, Ready, Result};
 use seawall::vfs::Vfs;
 use seawall::{Error, GroupStatus, Index, SnapshotFault};
 
+use super::storage::is_member;
 use super::{Group, owned_snapshot_index, snapshot_index};
 use crate::error::{UsageError, engine_error, failed, misused};
 use crate::writer::Writer;
@@ -85,7 +86,8 @@ impl<V: Vfs> Group<V> {
     ///
     /// # Errors
     /// [`UsageError::StateMachineBehind`] and [`UsageError::StateMachineAhead`] for the two refusals.
-    /// [`seawall::Error::Blocked`] or [`seawall::Error::Recovering`] while the group needs repair or must catch up. None of
+    /// [`seawall::Error::Blocked`] or [`seawall::Error::Recovering`] while the group needs repair or must catch up.
+    /// [`seawall::Error::WrongIdentity`] if the store's node id is that of another member. None of
     /// these touches the state machine. Otherwise the errors of `RawNode::new` and [`StateMachine::load`].
     pub fn start(
         &self,
@@ -93,6 +95,10 @@ impl<V: Vfs> Group<V> {
         machine: &mut impl StateMachine,
         logger: &slog::Logger,
     ) -> Result<RawNode<Self>> {
+        if self.other_owner(config.id).is_some() {
+            let found = self.engine.identity();
+            return Err(failed(Error::WrongIdentity { expected: (found.cluster, config.id), found }));
+        }
         let (applied, conf) = machine.applied();
         let mut storage = self.clone();
         let decision = storage.resume(applied, conf).map_err(|error| match engine_error(&error) {
@@ -122,6 +128,13 @@ impl<V: Vfs> Group<V> {
         writer.ready(self, ready)?;
         writer.submit()?.wait()?;
         if ready.snapshot().is_empty() { Ok(()) } else { self.load_snapshot(machine) }
+    }
+
+    /// The store's node id, if it is the Raft id of a member other than `node`.
+    pub(crate) fn other_owner(&self, node: u64) -> Option<u64> {
+        let owner = Some(self.engine.identity().node).filter(|owner| *owner != node)?;
+        let conf = self.initial_configuration(&self.status().ok()?).ok()?;
+        is_member(&conf, owner).then_some(owner)
     }
 
     /// Does nothing unless the store has the snapshot's data.
@@ -171,7 +184,8 @@ impl<V: Vfs> Group<V> {
         tracing::warn!(
             group = self.id.0,
             "the state machine is at index {applied}, but the log ends at {last}. A supervisor fetches the entries before \
-             its `Action::Start`. If no peer has them, use an older state machine or replace the node"
+             its `Action::Start`. If no peer has them, use an older state machine, or replace the node and empty \
+             its state machine too"
         );
         failed(Error::CommitOutOfRange {
             group: self.id,

@@ -22,13 +22,6 @@ pub(super) fn of(index: u64, conf: &ConfState) -> Configuration {
     Configuration { index, voters, learners: sorted(&conf.learners) }
 }
 
-/// The store's node id, if it is the Raft id of a member other than `node`.
-pub(super) fn other_owner<V: Vfs>(group: &Group<V>, node: u64) -> Option<u64> {
-    let owner = Some(group.engine.identity().node).filter(|owner| *owner != node)?;
-    let conf = group.initial_configuration(&group.status().ok()?).ok()?;
-    of(0, &conf).nodes().find(|member| *member == owner)
-}
-
 /// The configuration at the stored applied index, and all later ones.
 ///
 /// This reads all entries that Raft would deliver, so the engine knows of the corrupt ones afterwards.

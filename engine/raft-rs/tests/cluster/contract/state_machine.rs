@@ -226,6 +226,16 @@ fn a_handle_that_outlives_its_index_does_not_load_a_snapshot_behind_the_stored_i
 }
 
 #[test]
+fn the_store_of_another_member_is_refused() {
+    let group = Group::open(&open(&created()), 1).unwrap();
+    group.bootstrap(&ConfState::from(([1, 2], [])), b"").unwrap();
+    let logger = slog::Logger::root(slog::Discard, slog::o!());
+    let error = group.start(&Config::new(2), &mut Machine::default(), &logger).err().unwrap();
+    assert!(matches!(engine_error(&error), Some(seawall::Error::WrongIdentity { .. })), "{error}");
+    start(&group, &mut Machine::default()).unwrap();
+}
+
+#[test]
 fn persist_loads_a_peers_snapshot_unless_it_is_external() {
     for is_external in [false, true] {
         let vfs = Store { stored: 0, snapshot: 1, is_external: false, log_end: 1 }.write();
