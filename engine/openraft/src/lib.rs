@@ -165,6 +165,7 @@ impl<V: Vfs> Node<V> {
     ///
     /// The tasks of a Raft that was shut down may hold its log for a moment, so this waits up to `patience` for all
     /// other handles to be dropped. If one remains it returns `false`, and the store is closed uncleanly with that one.
+    /// One remains while a state machine that may be the last copy of corrupt data waits for disk space.
     ///
     /// # Errors
     /// As [`Engine::close`].

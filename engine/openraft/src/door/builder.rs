@@ -130,7 +130,7 @@ macro_rules! define_builder {
             ///
             /// # Errors
             /// If the directory does not fit the [intent](Self::intent), if the store cannot be opened, or if its snapshot is
-            /// corrupt. The source is the [`seawall::Error`].
+            /// corrupt. The source is the [`seawall::Error`]. Also if the state machine is of a later term than the store.
             pub async fn open<M: RaftStateMachine<C>>(self, machine: M) -> io::Result<(Log<C, V>, Machine<M, V>)> {
                 self.open_unsupervised(|_| Ok(machine)).await
             }
@@ -156,7 +156,9 @@ macro_rules! define_builder {
                     return Err(crate::door::builder::misuse(advice));
                 }
                 let (log, storage) = self.open_groups(false)?;
-                let (machine, _) = wrap_machine::<C, M, V>(create(&storage)?, storage).await?;
+                let mut machine = create(&storage)?;
+                Machine::check_term::<Of<C>>(&mut machine, &storage).await?;
+                let (machine, _) = wrap_machine::<C, M, V>(machine, storage).await?;
                 Ok((log, machine))
             }
 

@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 
 use super::machine::{Calls, Machine, rebuild};
 use super::storage::Storage;
+use crate::group::SPACE_POLL_INTERVAL;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Order {
@@ -76,8 +77,10 @@ async fn save_if_corrupt<T: Calls<M>, M, V: Vfs>(machine: &mut M, storage: &Stor
         tracing::error!(group, %error, "the state machine, which may be the last copy, has not been saved");
         let is_kept = order == Order::SaveOrKeep && log.unsaved_last().is_some();
         let lacks_space = error.kind() == io::ErrorKind::StorageFull || log.is_snapshot_too_risky();
-        if is_kept || !lacks_space || !log.await_space().await {
+        if is_kept || !lacks_space || log.replica.check().is_err() {
             return;
         }
+        // This outlasts a close of the store, which must not report success.
+        tokio::time::sleep(SPACE_POLL_INTERVAL).await;
     }
 }

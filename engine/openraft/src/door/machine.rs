@@ -83,6 +83,25 @@ impl<M, V: Vfs> Machine<M, V> {
         }
     }
 
+    /// Refuses a store that is older than the state machine shows it to have been. Without a supervisor, nothing would let it catch up.
+    ///
+    /// A node stores a leader's term before it applies that leader's entries. A store without it has forgotten votes, and the node
+    /// could lead in that term a second time. An index beyond the log proves nothing, because 0.10 may apply before its fsync.
+    pub(crate) async fn check_term<T: Calls<M>>(machine: &mut M, storage: &Storage<V>) -> io::Result<()> {
+        let Some(applied) = T::applied(machine).await? else { return Ok(()) };
+        let status = storage.log.status()?;
+        let stored = status.vote.map_or(0, |vote| vote.key.term.0).max(status.last.term.0);
+        if applied.term <= stored || applied.stored().index.0 <= storage.log.snapshot_index() {
+            return Ok(());
+        }
+        let message = format!(
+            "the state machine has applied an entry of term {}, but the store has reached only term {stored}, so it is empty, an \
+             old copy or another node's: put the right one back, or replace this node and empty its state machine too",
+            applied.term
+        );
+        Err(io::Error::new(io::ErrorKind::InvalidData, message))
+    }
+
     /// The stored snapshot, for openraft. An error would make openraft drop the state machine, which may be the last copy.
     pub(crate) async fn current<T: Calls<M>>(&mut self) -> io::Result<Option<(Vec<u8>, T::Data)>> {
         let storage = self.storage.clone();

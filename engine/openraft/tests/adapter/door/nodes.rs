@@ -234,8 +234,18 @@ impl Link {
         disk: MemVfs,
         intent: Intent,
     ) -> io::Result<Member> {
-        let (builder, lines) =
-            (Builder::<Types, _>::in_store(&open_store(&disk, id, intent), 1, id), Lines::default());
+        self.start_in(&open_store(&disk, id, intent), id, disk, Lines::default()).await
+    }
+
+    /// Starts a node without a supervisor on an open store.
+    pub(super) async fn start_in(
+        &self,
+        store: &Node<MemVfs>,
+        id: u64,
+        disk: MemVfs,
+        lines: Lines,
+    ) -> io::Result<Member> {
+        let builder = Builder::<Types, _>::in_store(store, 1, id);
         let (log, machine) = builder.open(StateMachine(lines.clone())).await?;
         let raft =
             Raft::new(id, config(id).into(), self.clone(), log, machine).await.map_err(io::Error::other)?;

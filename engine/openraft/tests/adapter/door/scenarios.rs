@@ -14,7 +14,9 @@ use seawall_testkit::fixtures::{corrupt, flip, names_ending, noise};
 use seawall_testkit::state_machine::StateMachine;
 use tokio::time::{sleep, timeout};
 
-use super::nodes::{FAIL_ONCE, Lines, Link, Member, PATIENCE, config, eventually, members, write};
+use super::nodes::{
+    FAIL_ONCE, Lines, Link, Member, PATIENCE, config, eventually, members, open_store, write,
+};
 use super::{Builder, Types, confirm_leadership, read_snapshot};
 
 const ALL: [u64; 3] = [1, 2, 3];
@@ -338,6 +340,47 @@ async fn a_snapshot_that_does_not_fit_waits() {
     member.disk.set_capacity(None);
     member.raft.wait(Some(PATIENCE)).metrics(|it| it.purged.is_some(), "a purge").await.unwrap();
     write(&cluster, "last").await;
+}
+
+#[tokio::test]
+async fn a_close_does_not_succeed_while_the_last_copy_waits_for_space() {
+    let link = Link::default();
+    let disk = MemVfs::new();
+    let store = open_store(&disk, 1, Intent::NewCluster);
+    let cluster = [link.start_in(&store, 1, disk.clone(), Lines::default()).await.unwrap()];
+    cluster[0].raft.initialize(members(&[1])).await.unwrap();
+    write(&cluster, "a line in the log").await;
+    for seed in 0..30 {
+        write(&cluster, &long_line(seed, 30_000)).await;
+    }
+    disk.set_capacity(Some(disk.leave_free(8)));
+    corrupt(&disk, b"a line in the log");
+    let [member] = cluster;
+    link.kill(member).await;
+    // Longer than the interval at which the save is tried again.
+    assert!(!store.close(Duration::from_secs(3)).await.unwrap());
+    disk.set_capacity(None);
+    eventually("the state machine is saved", || !names_ending(&disk.image(), ".manifest").is_empty()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_a_supervisor_a_state_machine_of_a_later_term_refuses_the_store() {
+    let link = Link::default();
+    let mut cluster = link.start_cluster(&[1]).await;
+    write(&cluster, "first").await;
+    let image = link.kill(cluster.remove(0)).await;
+    cluster.push(link.start(1, image.copy(), &[1]).await.unwrap());
+    write(&cluster, "second").await;
+    let lines = cluster[0].lines.clone();
+    let current = link.kill(cluster.remove(0)).await;
+    for (disk, intent, is_refused) in [
+        (image, Intent::Restart, true),
+        (MemVfs::new(), Intent::NewCluster, true),
+        (current, Intent::Restart, false),
+    ] {
+        let started = link.start_in(&open_store(&disk, 1, intent), 1, disk, lines.clone()).await;
+        assert_eq!(started.err().map(|e| e.kind()), is_refused.then_some(io::ErrorKind::InvalidData));
+    }
 }
 
 #[tokio::test(start_paused = true)]
