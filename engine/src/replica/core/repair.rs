@@ -76,7 +76,7 @@ pub(super) struct Trouble {
     sharing: Sharing,
     /// The second in which the state machine was asked for a snapshot.
     pub(super) saved_at: Option<u32>,
-    /// That snapshot is overdue, no copy has helped, and a peer had all the corrupt data.
+    /// In the last step no copy has helped, although a peer had all the corrupt data.
     may_give_up: bool,
     /// The second in which a peer first needed this replacement to apply its log.
     pub(super) replay_needed_at: Option<u32>,
@@ -408,7 +408,7 @@ impl GroupCore {
         // state machine is given up only in the next step, right after the probes.
         let has_fresh_answers = !trouble.tried.iter().any(|remedy| matches!(remedy, Remedy::Ask(..)));
         let is_due = trouble.may_give_up && trouble.resumed.is_none() && has_fresh_answers;
-        if is_due && self.may_rely_on_peer(trouble, damage) {
+        if is_due && self.is_save_overdue(trouble, damage) && self.may_rely_on_peer(trouble, damage) {
             return Ok(Step::Done(Directive::Stop));
         }
         if let Some(step) = trouble.untried(trouble.resumed).or_else(|| trouble.copy(store, damage)) {
@@ -443,14 +443,19 @@ impl GroupCore {
         Ok(wait(Obstacle::NoIntactCopy { lost, answered: trouble.answered() }))
     }
 
-    /// Whether a running state machine has had its time for a snapshot, and a peer has all the corrupt data that it holds.
-    fn may_rely_on_peer(&self, trouble: &Trouble, damage: &Damage) -> bool {
+    /// Whether a running state machine has had its time for a snapshot.
+    fn is_save_overdue(&self, trouble: &Trouble, damage: &Damage) -> bool {
         let Some((raft, saved_at)) = self.raft.zip(trouble.saved_at) else { return false };
-        let last_corrupt = damage.entries().last().map_or(0, |range| *range.end());
-        let held = last_corrupt.min(raft.applied).max(trouble.snapshot);
-        let is_blocking = self.library == Library::RaftRs || last_corrupt > raft.applied;
+        let is_blocking = self.library == Library::RaftRs || damage.last_entry() > Some(raft.applied);
         let limit = if is_blocking || self.is_shutting_down { BLOCKING_SAVE_SECONDS } else { SAVE_SECONDS };
-        self.seconds - saved_at >= limit && trouble.summaries().any(|peer| has_intact_state(peer, held))
+        self.seconds - saved_at >= limit
+    }
+
+    /// Whether a peer has all the corrupt data that the running state machine holds.
+    fn may_rely_on_peer(&self, trouble: &Trouble, damage: &Damage) -> bool {
+        let Some(raft) = self.raft else { return false };
+        let held = damage.last_entry().unwrap_or(0).min(raft.applied).max(trouble.snapshot);
+        trouble.summaries().any(|peer| has_intact_state(peer, held))
     }
 
     fn should_save(&self, trouble: &mut Trouble, damage: &Damage) -> bool {

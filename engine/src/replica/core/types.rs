@@ -118,6 +118,10 @@ impl Damage {
         self.entries().next().map(|range| *range.start())
     }
 
+    pub(crate) fn last_entry(&self) -> Option<u64> {
+        self.entries().last().map(|range| *range.end())
+    }
+
     pub(crate) fn has_snapshot(&self) -> bool {
         self.lost.iter().any(|lost| matches!(lost, Lost::SnapshotPointer { .. }))
     }

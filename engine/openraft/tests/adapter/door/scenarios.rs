@@ -350,8 +350,8 @@ async fn a_close_does_not_succeed_while_the_last_copy_waits_for_space() {
     let cluster = [link.start_in(&store, 1, disk.clone(), Lines::default()).await.unwrap()];
     cluster[0].raft.initialize(members(&[1])).await.unwrap();
     write(&cluster, "a line in the log").await;
-    for seed in 0..30 {
-        write(&cluster, &long_line(seed, 30_000)).await;
+    for seed in 0..100 {
+        write(&cluster, &long_line(seed, 8000)).await;
     }
     disk.set_capacity(Some(disk.leave_free(8)));
     corrupt(&disk, b"a line in the log");
