@@ -4,12 +4,12 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use raft::Result;
 use raft::eraftpb::{ConfState, Snapshot};
-use seawall::replica::supervised::{deferred, first_members, raw};
+use seawall::replica::supervised::{Supervised, deferred, first_members, raw};
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
 use seawall::{
@@ -53,6 +53,7 @@ struct Held<V: Vfs> {
     /// For how many steps in a row a new founder's application has shown no sign of its state.
     steps_without_state: u32,
     has_warned_of_index: bool,
+    supervisor: Weak<Supervised>,
 }
 
 impl<V: Vfs> Held<V> {
@@ -129,6 +130,7 @@ impl<V: Vfs> Group<V> {
             is_replaying: false,
             steps_without_state: 0,
             has_warned_of_index: false,
+            supervisor: Weak::new(),
         };
         Ok(Self {
             held: Arc::new(Mutex::new(held)),
@@ -369,4 +371,19 @@ fn owned_snapshot_index(status: &GroupStatus) -> u64 {
 /// The last index that the snapshot covers, or 0.
 fn snapshot_index(status: &GroupStatus) -> u64 {
     status.snapshot.map_or(0, |pointer| pointer.id.index.0)
+}
+
+impl<V: Vfs> Group<V> {
+    pub(crate) fn set_supervisor(&self, supervisor: &Arc<Supervised>) {
+        self.held().supervisor = Arc::downgrade(supervisor);
+    }
+
+    /// Has the supervisor record this node's new leadership, before its first entry is stored.
+    ///
+    /// A reverted quorum elects a leader, which takes writes and crashes before its next step. Once those entries are compacted,
+    /// only that record distinguishes them from the ones that a witness has under the same term.
+    pub(crate) fn begin_leadership(&self, term: u64) {
+        let supervisor = self.held().supervisor.upgrade();
+        supervisor.inspect(|supervisor| supervisor.begin_leadership(term, 0));
+    }
 }

@@ -69,7 +69,7 @@ pub struct Supervisor<V: Vfs = OsVfs> {
     /// Held for a whole step. It is locked before `requests`.
     progress: Mutex<Progress>,
     requests: Mutex<Requests>,
-    core: Supervised,
+    core: Arc<Supervised>,
     group: Group<V>,
     node: u64,
     seeds: Vec<u64>,
@@ -113,7 +113,8 @@ impl<V: Vfs> Supervisor<V> {
     #[must_use]
     pub fn new(group: &Group<V>, node: u64) -> Self {
         let replica = Arc::new(RawReplica::of(&group.engine, group.id, group.id));
-        let core = Supervised::new(replica, group.incarnation, node, Library::RaftRs);
+        let core = Arc::new(Supervised::new(replica, group.incarnation, node, Library::RaftRs));
+        group.set_supervisor(&core);
         core.observe_unsaved(
             group.resumed.as_ref().map(|(applied, _)| *applied).filter(|applied| *applied > 0),
         );

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use raft::eraftpb::{ConfState, Entry, HardState};
-use raft::{Ready, Result};
+use raft::{Ready, Result, StateRole};
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
 use seawall::{Engine, Error, GroupStatus, Index, Lost, Outcome, Ticket, Vote};
@@ -82,6 +82,11 @@ impl<V: Vfs> Writer<V> {
         let truncate = first_new.map(Index).filter(|from| *from <= status.last.index);
         if vote.is_some() || !entries.is_empty() {
             check_unblocked(group, &status, truncate)?;
+        }
+        // A sole voter's term is not durable yet. After a crash it could lead in that term again, under another id.
+        let has_won = ready.ss().is_some_and(|soft| soft.raft_state == StateRole::Leader) && vote.is_none();
+        if let Some(entry) = entries.last().filter(|_| has_won) {
+            group.begin_leadership(entry.term);
         }
         let commit = ready.hs().map(|hard| hard.commit.min(last.unwrap_or(status.last.index.0)));
         let ops = (vote.map(Op::Vote).into_iter())

@@ -1,7 +1,7 @@
 //! The newest leaderships of a group, which distinguish two pasts that have equal indexes and terms. Does no I/O.
 //!
-//! A leader draws an id, and its peers copy that from its summary. With openraft, both happen before they store its first entry. With
-//! raft-rs, they follow its first commit. No leadership outlasts an open of the store, so one history never has two ids for the same one.
+//! A leader draws an id, and its peers copy that from its summary. The leader records it before its first entry, and so do the
+//! followers with openraft. With raft-rs, they and a sole voter do that in their next step. No leadership outlasts an open of the store, so one history never has two ids for the same one.
 
 use seawall_format::record::{put_varint, take_varint};
 use serde::{Deserialize, Serialize};

@@ -453,6 +453,11 @@ fn seeds_that_have_failed_pass() {
         (Openraft010, 20_000_691, "a member lags by ten terms before it has a supervisor"),
         (Openraft010, 20_000_719, "a kept Raft purges the end of a term before the next step"),
         (Openraft09, 21_000_767, "the peers lose their copies during a step that slow calls prolong"),
+        (
+            RaftRs,
+            23_001_959,
+            "the leader of a fork crashes before its next step, and its entries are compacted",
+        ),
         (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
     ] {
         let mut plan = Plan::draw(framework, seed);

@@ -329,31 +329,31 @@ fn one_member_that_has_followed_a_reverted_node_does_not_stop_its_witness() {
     let mut disputes = 0;
     for delay in 0..2 * ROUNDS_PER_STEP {
         let mut sim = Sim::launched(Mode::StoredSnapshots);
-        let [one, two, image] = [1, 2, 3].map(|id| sim.kill(id));
+        let [one, image, three] = [1, 2, 3].map(|id| sim.kill(id));
         sim.launch(1, one, ALL);
-        sim.launch(3, image.copy(), ALL);
+        sim.launch(2, image.copy(), ALL);
         sim.write([1]);
         sim.run(delay / 2);
-        let [witness, right] = [1, 3].map(|id| sim.kill(id));
-        sim.launch(2, two, ALL);
-        sim.launch(3, image, ALL);
+        let [witness, right] = [1, 2].map(|id| sim.kill(id));
+        sim.launch(3, three, ALL);
+        sim.launch(2, image, ALL);
         sim.write([2]);
         sim.run(delay % 2 * ROUNDS_PER_STEP);
-        sim.kill(3);
+        sim.kill(2);
         sim.launch(1, witness, ALL);
         sim.run(5 * ROUNDS_PER_STEP);
         assert_eq!(sim.members[&1].fault, None, "delay {delay}");
 
         // If only the entries show the fork, the witness must remember it after they are gone.
-        let dispute = Objection::OtherEntries { peers: vec![2] };
+        let dispute = Objection::OtherEntries { peers: vec![3] };
         if sim.objection(1) == Some(&dispute) {
             disputes += 1;
-            sim.members.get_mut(&2).unwrap().act(2, Ok(Action::Snapshot));
+            sim.members.get_mut(&3).unwrap().act(3, Ok(Action::Snapshot));
             sim.run(5 * ROUNDS_PER_STEP);
             assert_eq!(sim.objection(1), Some(&dispute), "delay {delay}");
         }
-        sim.launch(2, nothing(), ALL);
-        sim.launch(3, right, ALL);
+        sim.launch(3, nothing(), ALL);
+        sim.launch(2, right, ALL);
         sim.check_service([0, 1]);
     }
     assert!(disputes > 0);
