@@ -69,8 +69,10 @@ impl GroupCore {
             let is_leader_known = facts.term > facts.last.term && witness_term >= facts.term;
             Some(Remedy::Discard { from, term: facts.term + u64::from(!is_leader_known) })
         };
-        // An old copy proves nothing: it may have forgotten the entry, and have committed another.
-        let current = || trouble.summaries().filter(|peer| !peer.is_barred());
+        // An old copy proves nothing, nor does a member that has followed one: it may have forgotten the entry, and have committed another.
+        let current = || {
+            trouble.summaries().filter(|peer| !peer.is_barred() && !trouble.rivals.contains_key(&peer.node))
+        };
         for peer in current() {
             // Two logs that differ at some index also differ at each later one, so one comparison is enough.
             let index = entry.index.min(peer.commit);

@@ -87,6 +87,8 @@ pub(super) struct Trouble {
     pub(super) awaits_yield: bool,
     /// The current peers on which any step has found another entry, with its index. A compaction or an absence only hides that.
     pub(super) rivals: BTreeMap<u64, u64>,
+    /// Those on which this step has. Only they count as refusals, because the others may have their right volumes back.
+    pub(super) confirmed_rivals: Vec<u64>,
     pub(super) attempt: Attempt,
     /// The leader that has reported this node's removal, and its step count at that time.
     pub(super) removed_by: Option<(u64, u64)>,
@@ -99,6 +101,7 @@ impl Trouble {
         self.adopted.clear();
         self.uncompared.clear();
         self.awaits_yield = false;
+        self.confirmed_rivals.clear();
         self.resumed = self.unfinished.take();
         self.fruitless_steps = self.fruitless_steps.saturating_add(1);
     }
@@ -229,11 +232,16 @@ impl Trouble {
             || damage.entries().any(|range| is_only_there(*range.start(), *range.end()))
     }
 
+    /// Whether a repair may replace this node's data with the peer's, without a checksum to compare it with.
+    fn may_repair_from(&self, peer: &Summary) -> bool {
+        self.own.may_take_log_of(peer) && !self.rivals.contains_key(&peer.node)
+    }
+
     fn replacements(&self, damage: &Damage) -> impl Iterator<Item = Remedy> {
         let is_due = damage.first_entry().is_some() && self.fruitless_steps >= STEPS_BEFORE_REPLACING;
         // A retracted log passes for an empty one, but may have a blank entry under the id of a write.
         let is_source =
-            |peer: &Summary| (peer.last > 0 || peer.retains_entries()) && self.own.may_take_log_of(peer);
+            |peer: &Summary| (peer.last > 0 || peer.retains_entries()) && self.may_repair_from(peer);
         let sources = self.summaries().filter(move |peer| is_due && is_source(peer));
         sources.map(|peer| Remedy::Ask(peer.node, Task::ReplaceEntries))
     }
@@ -242,7 +250,7 @@ impl Trouble {
     fn snapshot_sources(&self, damage: &Damage) -> impl Iterator<Item = Remedy> {
         let min_index =
             damage.first_entry().filter(|_| !damage.has_snapshot()).unwrap_or(0).max(self.snapshot);
-        let is_source = move |peer: &Summary| peer.commit >= min_index && self.own.may_take_log_of(peer);
+        let is_source = move |peer: &Summary| peer.commit >= min_index && self.may_repair_from(peer);
         let ahead = self.peers().filter(move |peer| peer.admitted().is_none_or(is_source));
         ahead.map(move |peer| Remedy::FetchSnapshot { peer: peer.node, min_index })
     }
@@ -376,8 +384,7 @@ impl GroupCore {
         } else if trouble.awaits_yield || trouble.answers().any(Answer::yields) {
             return object(Objection::SecondCluster);
         }
-        let has_own_history = !facts.is_recovering() && !facts.is_retracted();
-        if has_own_history && let Some(step) = self.compare_last_entries(trouble, facts) {
+        if let Some(step) = self.compare_last_entries(trouble, facts) {
             return step;
         } else if !trouble.rivals.is_empty() {
             return object(Objection::OtherEntries { peers: trouble.rivals.keys().copied().collect() });
@@ -421,6 +428,10 @@ impl GroupCore {
             return Ok(replacement.unwrap_or(Step::Done(Directive::Save)));
         } else if self.raft.is_some() {
             return Ok(Step::Done(Directive::Stop));
+        }
+        // The remaining remedies give up this node's entries, which may be the only copy of a history that the peer has left.
+        if let Some(step) = self.compare_last_entries(trouble, facts) {
+            return Ok(step);
         }
         let discard = self.discard(trouble, facts, damage);
         // One failed call is no reason to fetch a whole snapshot.

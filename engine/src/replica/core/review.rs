@@ -51,14 +51,6 @@ pub(crate) enum Dispute {
     Lost,
 }
 
-impl Trouble {
-    /// Whether a peer that no witness accuses still has another entry. It may have its right volume back, so this step must have
-    /// compared them again.
-    fn is_rival(&self, peer: &Summary) -> bool {
-        self.rivals.contains_key(&peer.node) && !peer.is_barred() && self.has_compared(peer.node)
-    }
-}
-
 impl GroupCore {
     /// A leadership may be recorded later than its first entry. If this node's last one is not recorded on both sides, only
     /// the entries can show a fork. With openraft, the comparison is inexact, so it is skipped if neither side has a record.
@@ -66,12 +58,18 @@ impl GroupCore {
     /// A leader that was reverted together with its memory continues a leadership that both sides have recorded. So a stale
     /// group compares its entries in that case too.
     pub(super) fn compare_last_entries(&self, trouble: &Trouble, facts: &Facts) -> Option<Step> {
+        if facts.is_recovering() || facts.is_retracted() {
+            return None;
+        }
         let knows_last = |summary: &Summary| {
             summary.leaderships().iter().any(|it| it.is_of(facts.last.term, facts.last.leader))
         };
         let comparison = |peer: &Summary| {
+            if let Some(&index) = trouble.rivals.get(&peer.node) {
+                let task = Task::CompareEntries { first: index, last: index };
+                return (peer.purged < index && index <= peer.last).then_some(Remedy::Ask(peer.node, task));
+            }
             let is_due = match [knows_last(&trouble.own), knows_last(peer)] {
-                _ if trouble.rivals.contains_key(&peer.node) => true,
                 [true, true] => facts.is_stale(),
                 [false, false] => self.library == Library::RaftRs,
                 _ => true,
@@ -114,14 +112,12 @@ impl GroupCore {
         let trouble = self.trouble.get_or_insert_default();
         if is_peer_barred {
             trouble.awaits_yield = true;
-            Dispute::Continues
+            return Dispute::Continues;
         } else if trouble.own.is_barred() {
-            Dispute::Lost
-        } else if trouble.rivals.insert(node, index).is_none() {
-            Dispute::Begins
-        } else {
-            Dispute::Continues
+            return Dispute::Lost;
         }
+        trouble.confirmed_rivals.push(node);
+        if trouble.rivals.insert(node, index).is_none() { Dispute::Begins } else { Dispute::Continues }
     }
 
     /// Reports that a peer's entry at this index shows no fork.
@@ -135,7 +131,7 @@ impl GroupCore {
     pub(crate) fn has_diverged(&self) -> bool {
         self.trouble.as_ref().is_some_and(|trouble| {
             let mut peers = trouble.answers().flat_map(|it| &it.summary);
-            !trouble.rivals.is_empty() || peers.any(|peer| trouble.own.has_diverged_from(peer))
+            !trouble.confirmed_rivals.is_empty() || peers.any(|peer| trouble.own.has_diverged_from(peer))
         })
     }
 
@@ -148,7 +144,7 @@ impl GroupCore {
         let conflicts =
             |answer: &Answer| answer.summary.as_ref().is_some_and(|peer| own.conflicts_with(peer));
         let refuses = |answer: &Answer| match answer.admitted() {
-            Some(peer) => trouble.is_rival(peer),
+            Some(peer) => trouble.confirmed_rivals.contains(&peer.node),
             None => !answer.is_admitted && (!is_left_out || conflicts(answer)),
         };
         let refusals = trouble.answers().filter(|answer| answer.may_outvote() && refuses(answer));

@@ -324,27 +324,33 @@ fn copies_at_other_addresses_do_not_retire_the_originals() {
     originals.check_service([0]);
 }
 
+/// Node 2 is reverted, and leads node 3 into a fork. After some delays, only the entries show that. Node 3 is left running.
+/// Returns the volumes of the witness, node 1, and the right one of node 2.
+fn fork_with_a_follower(delay: usize) -> (Sim, [Remains; 2]) {
+    let mut sim = Sim::launched(Mode::StoredSnapshots);
+    let [one, image, three] = [1, 2, 3].map(|id| sim.kill(id));
+    sim.launch(1, one, ALL);
+    sim.launch(2, image.copy(), ALL);
+    sim.write([1, 2]);
+    sim.run(delay);
+    let volumes = [1, 2].map(|id| sim.kill(id));
+    sim.launch(2, image, ALL);
+    sim.launch(3, three, ALL);
+    sim.write([3, 4]);
+    sim.kill(2);
+    (sim, volumes)
+}
+
 #[test]
 fn one_member_that_has_followed_a_reverted_node_does_not_stop_its_witness() {
     let mut disputes = 0;
-    for delay in 0..2 * ROUNDS_PER_STEP {
-        let mut sim = Sim::launched(Mode::StoredSnapshots);
-        let [one, image, three] = [1, 2, 3].map(|id| sim.kill(id));
-        sim.launch(1, one, ALL);
-        sim.launch(2, image.copy(), ALL);
-        sim.write([1]);
-        sim.run(delay / 2);
-        let [witness, right] = [1, 2].map(|id| sim.kill(id));
-        sim.launch(3, three, ALL);
-        sim.launch(2, image, ALL);
-        sim.write([2]);
-        sim.run(delay % 2 * ROUNDS_PER_STEP);
-        sim.kill(2);
+    for delay in 0..ROUNDS_PER_STEP {
+        let (mut sim, [witness, right]) = fork_with_a_follower(delay);
         sim.launch(1, witness, ALL);
         sim.run(5 * ROUNDS_PER_STEP);
         assert_eq!(sim.members[&1].fault, None, "delay {delay}");
 
-        // If only the entries show the fork, the witness must remember it after they are gone.
+        // The witness must remember the other entries after they are gone.
         let dispute = Objection::OtherEntries { peers: vec![3] };
         if sim.objection(1) == Some(&dispute) {
             disputes += 1;
@@ -354,7 +360,18 @@ fn one_member_that_has_followed_a_reverted_node_does_not_stop_its_witness() {
         }
         sim.launch(3, nothing(), ALL);
         sim.launch(2, right, ALL);
-        sim.check_service([0, 1]);
+        sim.check_service([0, 1, 2]);
     }
     assert!(disputes > 0);
+}
+
+#[test]
+fn a_corrupt_witness_is_not_repaired_from_the_fork() {
+    for delay in 0..ROUNDS_PER_STEP {
+        let (mut sim, [witness, _]) = fork_with_a_follower(delay);
+        witness.zero(&witness.sectors_of(1, ".seg"));
+        sim.launch(1, witness, ALL);
+        sim.run(15 * ROUNDS_PER_STEP);
+        assert_ne!(sim.members[&1].group.lost(), [], "delay {delay}");
+    }
 }
