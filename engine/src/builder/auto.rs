@@ -172,8 +172,8 @@ mod tests {
         let (dir, image) = (root.path().join("store"), root.path().join("image"));
         let options = CreateOptions { segment_bytes: 128 << 10, ..CreateOptions::new(7, 1) };
         let builder = crate::Engine::builder().supervised();
-        let group = crate::GroupId(1);
-        let vote = |engine: &crate::Engine, term| {
+        let [voter, unvoted] = [1, 2].map(crate::GroupId);
+        let vote = |engine: &crate::Engine, group, term| {
             let mut batch = crate::WriteBatch::new();
             batch.vote(group, crate::Vote::new(term, 0, []));
             engine.write(batch).map(drop)
@@ -182,9 +182,9 @@ mod tests {
         for term in [1, 2] {
             let (engine, _) = builder.open(&dir).unwrap();
             if term == 1 {
-                engine.create_group(group).unwrap();
+                engine.create_group(voter).and_then(|()| engine.create_group(unvoted)).unwrap();
             }
-            vote(&engine, term).unwrap();
+            vote(&engine, voter, term).unwrap();
             engine.close().unwrap();
             if term == 1 {
                 std::fs::create_dir(&image).unwrap();
@@ -196,7 +196,10 @@ mod tests {
         std::fs::remove_dir_all(&dir).and_then(|()| std::fs::rename(&image, &dir)).unwrap();
         let (engine, report) = builder.open_auto(&dir, &options).unwrap();
         assert_eq!(report.caveat, Some(OLD_COPY));
-        assert!(matches!(vote(&engine, 2), Err(Error::Recovering { .. })));
+        for group in [voter, unvoted] {
+            assert!(matches!(vote(&engine, group, 2), Err(Error::Recovering { .. })));
+        }
+        engine.append(unvoted, &[crate::Entry::command(1, 1, *b"a plain log")]).unwrap();
     }
 
     #[test]

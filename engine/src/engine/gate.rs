@@ -15,6 +15,8 @@ struct Held {
     incarnation: Incarnation,
     /// Its supervisor is storing a peer's entries or a term, and Raft is stopped.
     is_open: bool,
+    /// It may be a plain log, which has no votes and no supervisor.
+    allows_entries: bool,
 }
 
 #[derive(Default)]
@@ -26,7 +28,18 @@ pub(crate) struct Gate {
 
 impl Gate {
     pub(crate) fn close(&self, group: GroupId, incarnation: Incarnation) {
-        lock(&self.groups).insert(group, Held { incarnation, is_open: false });
+        self.hold(group, Held { incarnation, is_open: false, allows_entries: false });
+    }
+
+    /// For a group that has no vote yet. If it belongs to Raft, it must store one before any entry.
+    pub(super) fn close_to_votes(&self, group: GroupId, incarnation: Incarnation) {
+        if !lock(&self.groups).contains_key(&group) {
+            self.hold(group, Held { incarnation, is_open: false, allows_entries: true });
+        }
+    }
+
+    fn hold(&self, group: GroupId, held: Held) {
+        lock(&self.groups).insert(group, held);
         self.holds_any.store(true, Ordering::SeqCst);
     }
 
@@ -60,6 +73,7 @@ impl Gate {
         for (group, op) in batch.ops() {
             match op {
                 Op::Vouch => break,
+                Op::Append(_) if groups.get(group).is_some_and(|held| held.allows_entries) => {}
                 Op::Vote(_) | Op::Append(_) if is_closed(group) => {
                     return Err(Error::Recovering { group: *group });
                 }

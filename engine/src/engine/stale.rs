@@ -26,13 +26,15 @@ impl RawEngine {
         held.into_iter().for_each(|(id, incarnation)| self.gate.close(id, incarnation));
     }
 
-    /// Closes the gate for each Raft group, because the guard file objects to the store. Only a supervisor opens it again.
+    /// Keeps all groups from voting, because the guard file objects to the store. Only a supervisor opens the gate again.
     pub(crate) fn hold_voters(&self) {
-        let held: Vec<_> = self.shared.queue.read(|state| {
-            let voters = state.groups.iter().filter(|(_, group)| group.state.vote.is_some());
-            voters.map(|(id, group)| (*id, group.state.incarnation)).collect()
-        });
-        held.into_iter().for_each(|(id, incarnation)| self.gate.close(id, incarnation));
+        // A recovering group has a hold of its own.
+        for (id, status) in self.status().groups.into_iter().filter(|(_, status)| !status.recovering) {
+            match status.vote {
+                Some(_) => self.gate.close(id, status.incarnation),
+                None => self.gate.close_to_votes(id, status.incarnation),
+            }
+        }
     }
 
     pub(crate) fn is_marked_stale(&self) -> bool {
