@@ -13,6 +13,9 @@ use super::machine::{Calls, Machine, rebuild};
 use super::storage::Storage;
 use crate::group::SPACE_POLL_INTERVAL;
 
+/// The state machine's own errors may be temporary, or the reason why Raft has stopped.
+const MAX_FAILURES: u32 = 3;
+
 #[derive(Clone, Copy, PartialEq)]
 enum Order {
     Release,
@@ -73,14 +76,16 @@ async fn save_if_corrupt<T: Calls<M>, M, V: Vfs>(machine: &mut M, storage: &Stor
         None if is_readable => return,
         None => tracing::warn!(group, "saving the state machine, because the store could not be checked"),
     }
+    let mut failures = 0;
     while let Err(error) = rebuild::<T, M, V>(machine, storage).await {
         tracing::error!(group, %error, "the state machine, which may be the last copy, has not been saved");
         let is_kept = order == Order::SaveOrKeep && log.unsaved_last().is_some();
         let lacks_space = error.kind() == io::ErrorKind::StorageFull || log.is_snapshot_too_risky();
-        if is_kept || !lacks_space || log.replica.check().is_err() {
+        failures += u32::from(!lacks_space);
+        if is_kept || failures == MAX_FAILURES || log.replica.check().is_err() {
             return;
         }
-        // This outlasts a close of the store, which must not report success.
+        // A close of the store does not end this wait, and so does not report success meanwhile.
         tokio::time::sleep(SPACE_POLL_INTERVAL).await;
     }
 }

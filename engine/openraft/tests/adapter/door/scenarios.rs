@@ -95,6 +95,17 @@ async fn raft_shutdown_saves_a_state_machine_that_is_the_last_copy() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn one_failed_snapshot_does_not_cost_the_last_copy() {
+    let link = Link::default();
+    let mut member = compacted(&link).await;
+    member.raft.client_write(FAIL_ONCE.into()).await.unwrap();
+    corrupt_snapshot(&member.disk);
+    member.raft.shutdown().await.unwrap();
+    member.end().await.unwrap();
+    assert_restarts_whole(&link, member.disk.copy()).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_raft_that_fails_saves_a_state_machine_that_is_the_last_copy() {
     let link = Link::default();
     let mut member = compacted(&link).await;
