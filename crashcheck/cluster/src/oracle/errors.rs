@@ -3,8 +3,8 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use seawall::Error;
 use seawall::replica::Fault;
+use seawall::{Error, Index};
 
 use super::history::History;
 use super::tail::LostTail;
@@ -54,6 +54,11 @@ impl Context {
                 if exposure.media_fault && self.has_peer_forgotten(group.0, last.0 + 1) =>
             {
                 Some(Excuse::AboveWatermark)
+            }
+            // A crash interrupted the bootstrap after the application's install, and a restore has dropped the record of that. The
+            // next step fetches a peer's snapshot.
+            Error::CommitOutOfRange { offered: Index(1), last: Index(0), .. } if exposure.amnesia => {
+                Some(Excuse::ReportedDamage)
             }
             // A replacement that applies its log for a corrupt peer must not vote.
             Error::Recovering { group } if self.has_had_corrupt_peer(group.0) => Some(Excuse::ReportedDamage),

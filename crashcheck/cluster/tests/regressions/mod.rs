@@ -465,3 +465,11 @@ fn seeds_that_have_failed_pass() {
         assert_passed(&run(&plan, false), &format!("{framework}, seed {seed}: {what}"));
     }
 }
+
+#[test]
+fn a_backup_that_was_taken_during_a_bootstrap_takes_a_peers_first_state() {
+    let report = run(&Plan::draw(Framework::RaftRs, 23_006_196), false);
+    assert_passed(&report, "seed 23006196");
+    // A lost write on the other voter would excuse an outage.
+    assert!(!report.excuses.contains_key(&Excuse::AboveWatermark), "{}", report.trace.join("\n"));
+}

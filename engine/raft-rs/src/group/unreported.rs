@@ -119,7 +119,9 @@ impl<V: Vfs> Group<V> {
         let is_new_founder = stored < self.founded_at;
         // This is only a lower bound, because it may count nothing but the installs.
         let installed = application.installed_index()?;
-        if (is_new_founder || may_have_lost_end) && installed > status.last.index.0 {
+        // A restore drops the record of an install that a crash has interrupted.
+        let may_be_ahead = is_new_founder || may_have_lost_end || is_replacement(raw(&self.engine));
+        if may_be_ahead && installed > status.last.index.0 {
             return Err(self.ahead_of_log(installed, &status));
         }
         // A snapshot can be expensive, so the application is asked for one only if there is a reason for doubt.
