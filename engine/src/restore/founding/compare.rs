@@ -37,8 +37,7 @@ impl RawFounding {
         for log in candidates.iter().flat_map(SalvageReport::founded_logs) {
             let last = furthest.entry(log.group).or_insert(rank(&log));
             if log.history.is_some_and(|id| *histories.entry(log.group).or_insert(id) != id) {
-                let why =
-                    "come from different foundings, or one has diverged; choose among those of one history";
+                let why = "come from different foundings, or one has diverged; choose among those of one history. `seawall status` shows a diverged store, which can be used alone";
                 return Err(Error::InvalidOption { option: "candidates", why });
             }
             *last = rank(&log).max(*last);

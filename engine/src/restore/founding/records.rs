@@ -77,7 +77,7 @@ fn check_agreement(sources: &[Survivor], id: GroupId) -> Result<()> {
     }
     if histories.len() > 1 || leaders.iter().any(|one| leaders.iter().any(|other| one.contradicts(other))) {
         return Err(invalid_sources(
-            "come from different foundings, or one has diverged; use only those of one history",
+            "come from different foundings, or one has diverged; use only those of one history. `seawall status` shows a diverged store, which can be used alone",
         ));
     }
     if encodings.len() > 1 {
