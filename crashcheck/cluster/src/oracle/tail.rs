@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use seawall::{GroupId, Index};
 
-use super::copies::Census;
+use super::copies::{Census, Holding};
 use crate::application::{Context, Process};
 use crate::env::{Env, lock};
 use crate::report::{Excuse, Kind};
@@ -68,12 +68,17 @@ impl LostTail {
 
     /// Without a tear, a node asks only once, so it does not wait for a peer's own repair.
     fn must_get_it_from(&self, peer: &Process) -> bool {
+        self.is_held_by(peer) && (self.saw_tear || !self.holding_of(peer).is_damaged())
+    }
+
+    fn is_corrupt_on(&self, peer: &Process) -> bool {
+        self.holding_of(peer).corrupt_entries().any(|index| index == self.index)
+    }
+
+    fn holding_of(&self, peer: &Process) -> Holding {
         let Context { env, node, disk, .. } = &*peer.context;
-        let is_intact = || {
-            let census = Census::take(env, &[self.group], [(*node, disk)].into_iter());
-            !census.holdings(env, self.group, &[*node].into())[node].is_damaged()
-        };
-        self.is_held_by(peer) && (self.saw_tear || is_intact())
+        let census = Census::take(env, &[self.group], [(*node, disk)].into_iter());
+        census.holdings(env, self.group, &[*node].into()).remove(node).unwrap_or_default()
     }
 
     fn update(&mut self, env: &Env) {
@@ -91,6 +96,12 @@ impl LostTail {
         if is_unsupervised {
             self.is_excused = Some(true);
         } else if has_holder && faults.lost == 0 {
+            // The node must wait while a corrupt holder answers, but cannot get the entry from it.
+            let can_supply =
+                |peer: &Process| answers(peer) && self.is_held_by(peer) && !self.is_corrupt_on(peer);
+            if now >= self.alone_at + contact && !reached.iter().any(can_supply) {
+                self.alone_at = now;
+            }
             self.is_excused = (now >= self.alone_at + contact).then_some(false);
         } else {
             self.alone_at = now;

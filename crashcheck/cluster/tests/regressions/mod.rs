@@ -458,6 +458,7 @@ fn seeds_that_have_failed_pass() {
             23_001_959,
             "the leader of a fork crashes before its next step, and its entries are compacted",
         ),
+        (RaftRs, 25_007_747, "the only holder of a cut write has it corrupt, and then leaves for good"),
         (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
     ] {
         let mut plan = Plan::draw(framework, seed);
