@@ -175,6 +175,14 @@ impl Summary {
             && self.members.voters != other.members.voters
     }
 
+    /// Whether this log has committed entries, and no record shows that they belong to the peer's history.
+    pub(super) fn lacks_link_to(&self, peer: &Self) -> bool {
+        self.commit >= FIRST_ENTRY.0
+            && self.history.is_none()
+            && peer.history.is_some()
+            && !self.shares_leadership(peer)
+    }
+
     /// Whether the two are different groups of one cluster, which says nothing about their histories.
     pub(super) fn is_of_sibling(&self, peer: &Self) -> bool {
         self.scope.0 == peer.scope.0 && self.scope.1 != peer.scope.1

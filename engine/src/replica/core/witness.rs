@@ -50,7 +50,9 @@ impl StoreCore {
         let Some(mark) = recollection.and_then(|it| it.mark) else { return Testimony::NoObjection };
         let registry = &self.registry;
         let conflicts = own.conflicts_with(peer);
-        let shows_fork = conflicts && self.has_caused_fork(own, peer, &mark);
+        // Wiped members begin again and take writes. For a second, a follower has neither their history id nor their leader's id.
+        let may_have_begun_again = mark.store != registry.own.store && own.lacks_link_to(peer);
+        let shows_fork = (conflicts || may_have_begun_again) && self.has_caused_fork(own, peer, &mark);
         // A cluster with another history may call this address by mistake, and its member had another store.
         let is_about_this_node =
             !conflicts || shows_fork || mark.store == registry.own.store || own.has_diverged_from(peer);

@@ -161,8 +161,9 @@ impl Supervised {
         }
         // Another peer, or another group, may have heard the witness.
         let is_member = origin == Origin::Reply && peer.members.contains(self.node) && !peer.yields();
-        let may_retract = testimony == Testimony::Forked || (is_member && own.role == Role::Stopped);
-        if may_retract && own.conflicts_with(peer) && self.retract(own, peer) {
+        let has_forked = testimony == Testimony::Forked
+            || (is_member && own.role == Role::Stopped && own.conflicts_with(peer));
+        if has_forked && self.retract(own, peer) {
             self.refresh(own);
             return Testimony::Stale;
         }
