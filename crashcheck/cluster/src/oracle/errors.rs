@@ -8,7 +8,7 @@ use seawall::{Error, Index};
 
 use super::history::History;
 use super::tail::LostTail;
-use crate::application::{Context, End};
+use crate::application::{Context, End, Process};
 use crate::env::lock;
 use crate::report::{Event, Excuse, Kind};
 
@@ -100,6 +100,16 @@ impl Context {
             .any(|it| it.node != self.node && it.group == group && has_forgotten(it))
     }
 
+    /// The oracle learns of a membership when a node applies it, and a corrupt leader commits entries that it cannot apply.
+    fn may_have_unapplied_removal(&self, group: u64) -> bool {
+        let is_stuck = |process: &Process| {
+            let leads = process.application.view(group).is_some_and(|view| view.leads.is_some());
+            leads && process.stored(group).is_some_and(|status| !status.lost.is_empty())
+        };
+        self.env.history(group, |history| history.proposed.iter().any(|voters| !voters.contains(&self.node)))
+            && self.env.processes().iter().any(is_stuck)
+    }
+
     /// Such a node may have been the only one with the history id.
     fn has_left_in_first_term(&self, group: u64) -> bool {
         let stored = self.env.process(self.node).and_then(|process| process.stored(group));
@@ -167,8 +177,9 @@ impl Context {
         let exposure = self.disk.exposure();
         match end {
             End::Fault(Fault::Removed) => {
-                if !self.env.history(group, |history| history.was_recently_absent(self.node, self.env.now()))
-                {
+                let is_absent =
+                    |history: &mut History| history.was_recently_absent(self.node, self.env.now());
+                if !self.env.history(group, is_absent) && !self.may_have_unapplied_removal(group) {
                     let members = self.env.members(group);
                     self.fail(
                         Kind::MemberRemoved,

@@ -192,7 +192,11 @@ impl World {
         let group = self.group;
         let holders = self.holders_of_writes(start, abandoned.volumes.keys().copied());
         self.env.history(group, |history| history.reverted = abandoned.volumes.keys().copied().collect());
-        if fork == Fork::RevertedFollower && self.env.percent(50) {
+        // A follower that has committed no write of the fork rightly goes on with the witness.
+        let is_follower = |id: &u64| !abandoned.absent.contains(id) && !abandoned.volumes.contains_key(id);
+        let has_writes =
+            !self.holders_of_writes(start, self.all().into_iter().filter(is_follower)).is_empty();
+        if fork == Fork::RevertedFollower && self.env.percent(50) && has_writes {
             self.meet_only_the_follower(&abandoned).await;
         }
         // One witness must be enough. Several may be a quorum, which rightly goes on with the abandoned history.

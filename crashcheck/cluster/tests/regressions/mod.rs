@@ -459,6 +459,9 @@ fn seeds_that_have_failed_pass() {
             "the leader of a fork crashes before its next step, and its entries are compacted",
         ),
         (RaftRs, 25_007_747, "the only holder of a cut write has it corrupt, and then leaves for good"),
+        (Openraft010, 24_003_246, "a corrupt leader commits a removal that no node can apply"),
+        (RaftRs, 25_009_329, "a witness goes on with a follower that has no write of the fork"),
+        (RaftRs, 25_010_679, "a wiped follower has taken writes, but not yet its new history id"),
         (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
     ] {
         let mut plan = Plan::draw(framework, seed);
