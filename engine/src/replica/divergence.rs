@@ -183,6 +183,13 @@ impl Summary {
             && !self.shares_leadership(peer)
     }
 
+    /// Whether only the peer has recorded a leadership in the term of this log's last committed entry.
+    pub(super) fn lacks_last_leadership_of(&self, peer: &Self) -> bool {
+        let has_it = |summary: &Self, term| summary.leaderships().iter().any(|it| it.term == term);
+        self.commit >= FIRST_ENTRY.0
+            && self.terms.first().is_some_and(|&(.., term)| has_it(peer, term) && !has_it(self, term))
+    }
+
     /// Whether the two are different groups of one cluster, which says nothing about their histories.
     pub(super) fn is_of_sibling(&self, peer: &Self) -> bool {
         self.scope.0 == peer.scope.0 && self.scope.1 != peer.scope.1

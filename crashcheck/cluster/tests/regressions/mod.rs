@@ -462,6 +462,7 @@ fn seeds_that_have_failed_pass() {
         (Openraft010, 24_003_246, "a corrupt leader commits a removal that no node can apply"),
         (RaftRs, 25_009_329, "a witness goes on with a follower that has no write of the fork"),
         (RaftRs, 25_010_679, "a wiped follower has taken writes, but not yet its new history id"),
+        (RaftRs, 26_006_979, "a reverted follower has taken writes, but not yet its leader's id"),
         (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
     ] {
         let mut plan = Plan::draw(framework, seed);

@@ -152,7 +152,11 @@ impl Supervised {
         if testimony == Testimony::Stale {
             self.refresh(own);
             // Two old copies may have held so many elections that they have forgotten the term in which their witness is.
-            if own.is_barred() && !own.conflicts_with(peer) && !self.has_same_history(own, peer) {
+            let is_forgotten = || !self.has_same_history(own, peer);
+            // One has followed the other for less than a second, and has taken writes in a term that the witness has too.
+            let has_followed = own.role != Role::Stopped && own.last > self.initial_last;
+            let is_unknown = || is_forgotten() || (has_followed && own.lacks_last_leadership_of(peer));
+            if own.is_barred() && !own.conflicts_with(peer) && is_unknown() {
                 testimony = Testimony::Forked;
             }
         }
