@@ -73,7 +73,7 @@ impl Context {
     }
 
     /// Whether another node has known of corruption in this group while this process ran.
-    fn has_had_corrupt_peer(&self, group: u64) -> bool {
+    pub(crate) fn has_had_corrupt_peer(&self, group: u64) -> bool {
         let is_since_start = |(node, at): (&u64, &Duration)| *node != self.node && *at >= self.started_at;
         self.env.history(group, |history| history.corrupt_at.iter().any(is_since_start))
     }

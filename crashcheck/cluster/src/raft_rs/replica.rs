@@ -10,7 +10,9 @@ use raft::eraftpb::{ConfChangeV2, ConfState, Entry, EntryType};
 use raft::{Config, RawNode, ReadState, StateRole, Storage, StorageError};
 use seawall::vfs::mem::MemVfs;
 use seawall::{Engine, Error, GroupId, MergePolicy, SnapshotOwner, SnapshotPointer, Store};
-use seawall_raft::{Fetch, Fetched, Group, Supervisor, Writer, engine_error, is_recoverable, usage_error};
+use seawall_raft::{
+    Fetch, Fetched, Group, Supervisor, UsageError, Writer, engine_error, is_recoverable, usage_error,
+};
 
 use super::machine::{External, Machine, members_of};
 use super::ready::InFlight;
@@ -143,6 +145,12 @@ impl Replica {
             Ok(value) => return Some(value),
             Err(error) => error,
         };
+        if self.is_restored_without_state(&error) {
+            self.context
+                .env
+                .excuse(Excuse::ReportedDamage, format_args!("node {}: {error}", self.context.node));
+            return None;
+        }
         let cause = engine_error(&error);
         self.context.check_error(self.id, cause, &error);
         let excuse = cause.and_then(|cause| self.context.excuse_for(cause));
@@ -156,6 +164,14 @@ impl Replica {
             drop(self.group.engine().merge(&MergePolicy::EAGER));
         }
         None
+    }
+
+    /// Whether a replacement was to apply its log for a corrupt peer, and is refused because the application's state is gone.
+    fn is_restored_without_state(&self, error: &raft::Error) -> bool {
+        matches!(usage_error(error), Some(UsageError::StateMachineBehind { applied: 0, .. }))
+            && self.context.disk.saved_index(self.id) == 0
+            && self.context.has_had_corrupt_peer(self.id)
+            && self.group.engine().group(GroupId(self.id)).is_ok_and(|status| status.recovering)
     }
 
     pub(super) fn stop(&mut self) {

@@ -463,6 +463,7 @@ fn seeds_that_have_failed_pass() {
         (RaftRs, 25_009_329, "a witness goes on with a follower that has no write of the fork"),
         (RaftRs, 25_010_679, "a wiped follower has taken writes, but not yet its new history id"),
         (RaftRs, 26_006_979, "a reverted follower has taken writes, but not yet its leader's id"),
+        (RaftRs, 27_011_136, "a founder is restored without its state, and all other snapshots are corrupt"),
         (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
     ] {
         let mut plan = Plan::draw(framework, seed);
