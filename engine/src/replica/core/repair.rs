@@ -195,7 +195,8 @@ impl Trouble {
 
     /// The remedies that only replace corrupt bytes with a peer's, and so may run concurrently with Raft.
     fn copy(&mut self, store: &mut StoreCore, damage: &Damage) -> Option<Step> {
-        let peers = self.answered();
+        let mut peers = self.answered();
+        peers.retain(|peer| !self.rivals.contains_key(peer));
         let with_entries = || peers.iter().filter(|_| damage.first_entry().is_some());
         let entries =
             |is_shared| with_entries().map(move |&peer| Remedy::Ask(peer, Task::CopyEntries { is_shared }));
@@ -232,7 +233,7 @@ impl Trouble {
             || damage.entries().any(|range| is_only_there(*range.start(), *range.end()))
     }
 
-    /// Whether a repair may replace this node's data with the peer's, without a checksum to compare it with.
+    /// Whether a repair may replace this node's data with the peer's.
     fn may_repair_from(&self, peer: &Summary) -> bool {
         self.own.may_take_log_of(peer) && !self.rivals.contains_key(&peer.node)
     }
@@ -418,6 +419,15 @@ impl GroupCore {
         if is_due && self.is_save_overdue(trouble, damage) && self.may_rely_on_peer(trouble, damage) {
             return Ok(Step::Done(Directive::Stop));
         }
+        // A peer may have followed a reverted node, and have other entries under the same ids. Even a single copy can be wrong then,
+        // because the damage may have destroyed the checksum too.
+        if self.raft.is_none() {
+            if trouble.awaits_yield {
+                return Ok(object(Objection::SecondCluster));
+            } else if let Some(step) = self.compare_last_entries(trouble, facts) {
+                return Ok(step);
+            }
+        }
         if let Some(step) = trouble.untried(trouble.resumed).or_else(|| trouble.copy(store, damage)) {
             return Ok(step);
         }
@@ -428,10 +438,6 @@ impl GroupCore {
             return Ok(replacement.unwrap_or(Step::Done(Directive::Save)));
         } else if self.raft.is_some() {
             return Ok(Step::Done(Directive::Stop));
-        }
-        // The remaining remedies give up this node's entries, which may be the only copy of a history that the peer has left.
-        if let Some(step) = self.compare_last_entries(trouble, facts) {
-            return Ok(step);
         }
         let discard = self.discard(trouble, facts, damage);
         // One failed call is no reason to fetch a whole snapshot.
