@@ -14,6 +14,7 @@
 //! | `waits` | how long a silent witness is waited for |
 //! | `review` | whether the peers' histories and memberships let the node go on |
 //! | `repair` | the order of the remedies for corruption, and for a replacement |
+//! | `saving` | when a corrupt group saves its state machine, and when it may give that up |
 //! | `discard` | whether a corrupt entry can never be committed |
 //! | `replay` | when a replacement applies its log for a corrupt peer |
 
@@ -27,6 +28,7 @@ mod rejoin;
 mod repair;
 mod replay;
 mod review;
+mod saving;
 mod store;
 mod tail;
 mod waits;

@@ -71,7 +71,7 @@ impl GroupCore {
         };
         // An old copy proves nothing, nor does a member that has followed one: it may have forgotten the entry, and have committed another.
         let current = || {
-            trouble.summaries().filter(|peer| !peer.is_barred() && !trouble.rivals.contains_key(&peer.node))
+            trouble.summaries().filter(|peer| !peer.is_barred() && !trouble.disputes.contains_key(&peer.node))
         };
         for peer in current() {
             // Two logs that differ at some index also differ at each later one, so one comparison is enough.

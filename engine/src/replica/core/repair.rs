@@ -2,7 +2,7 @@
 //!
 //! 1. What the store itself has: a duplicate frame, or a snapshot that covers the corrupt entries.
 //! 2. A peer's copy of an entry or a chunk. The id or the hash identifies it, so no quorum is needed.
-//! 3. A snapshot of the node's own state machine. Raft is stopped only after this, because that may drop the state machine.
+//! 3. A snapshot of the node's own state machine. Raft is stopped only after this, because that may drop the state machine: see `saving`.
 //! 4. Truncation, if the corrupt entry can never be committed: see `discard`.
 //! 5. A peer's snapshot.
 //! 6. A peer's copy of an entry that does not encode to the stored checksum.
@@ -31,12 +31,6 @@ use crate::types::report::Lost;
 const STEPS_BEFORE_UNREPAIRABLE: u32 = 10;
 /// A peer's snapshot gets this many steps before the remedies after it are tried.
 const STEPS_BEFORE_REPLACING: u32 = 8;
-/// How long a snapshot of the state machine may take if a peer has all the corrupt data too.
-const SAVE_SECONDS: u32 = 60;
-/// The same if a leader would serve no write meanwhile: with raft-rs, or if it has yet to apply a corrupt entry. Also in a shutdown.
-const BLOCKING_SAVE_SECONDS: u32 = 3;
-/// A stopped group asks for that snapshot again at this interval.
-const SAVE_RETRY_SECONDS: u32 = 5;
 /// Copies wait for those of the other corrupt groups until this many rounds have begun.
 const BATCH_ROUNDS: u32 = 2;
 
@@ -77,7 +71,7 @@ pub(super) struct Trouble {
     /// The second in which the state machine was asked for a snapshot.
     pub(super) saved_at: Option<u32>,
     /// In the last step no copy has helped, although a peer had all the corrupt data.
-    may_give_up: bool,
+    pub(super) may_give_up: bool,
     /// The second in which a peer first needed this replacement to apply its log.
     pub(super) replay_needed_at: Option<u32>,
     /// The end of the missing entries that prevent that, once they have been logged.
@@ -86,9 +80,9 @@ pub(super) struct Trouble {
     /// This step has found other entries on a peer that may be about to yield.
     pub(super) awaits_yield: bool,
     /// The current peers on which any step has found another entry, with its index. A compaction or an absence only hides that.
-    pub(super) rivals: BTreeMap<u64, u64>,
+    pub(super) disputes: BTreeMap<u64, u64>,
     /// Those on which this step has. Only they count as refusals, because the others may have their right volumes back.
-    pub(super) confirmed_rivals: Vec<u64>,
+    pub(super) confirmed_disputes: Vec<u64>,
     pub(super) attempt: Attempt,
     /// The leader that has reported this node's removal, and its step count at that time.
     pub(super) removed_by: Option<(u64, u64)>,
@@ -101,7 +95,7 @@ impl Trouble {
         self.adopted.clear();
         self.uncompared.clear();
         self.awaits_yield = false;
-        self.confirmed_rivals.clear();
+        self.confirmed_disputes.clear();
         self.resumed = self.unfinished.take();
         self.fruitless_steps = self.fruitless_steps.saturating_add(1);
     }
@@ -120,7 +114,7 @@ impl Trouble {
         self.own.clone_from(own);
         // A replacement has lost that entry, and a stale peer compares its own before it votes again.
         if answer.summary.as_ref().is_some_and(|peer| peer.is_recovering) {
-            self.rivals.remove(&answer.node);
+            self.disputes.remove(&answer.node);
         }
         if self.uncompared.contains(&answer.node) {
             return;
@@ -152,6 +146,15 @@ impl Trouble {
         self.tried
             .iter()
             .any(|remedy| matches!(remedy, Remedy::Ask(peer, Task::CompareEntries { .. }) if *peer == node))
+    }
+
+    /// Whether the step has made no call since its probes.
+    pub(super) fn has_fresh_answers(&self) -> bool {
+        self.resumed.is_none() && !self.tried.iter().any(|remedy| matches!(remedy, Remedy::Ask(..)))
+    }
+
+    pub(super) fn note_tried(&mut self, remedy: Remedy) {
+        self.tried.push(remedy);
     }
 
     pub(super) fn has_adopted(&self, peer: u64) -> bool {
@@ -196,7 +199,7 @@ impl Trouble {
     /// The remedies that only replace corrupt bytes with a peer's, and so may run concurrently with Raft.
     fn copy(&mut self, store: &mut StoreCore, damage: &Damage) -> Option<Step> {
         let mut peers = self.answered();
-        peers.retain(|peer| !self.rivals.contains_key(peer));
+        peers.retain(|peer| !self.disputes.contains_key(peer));
         let with_entries = || peers.iter().filter(|_| damage.first_entry().is_some());
         let entries =
             |is_shared| with_entries().map(move |&peer| Remedy::Ask(peer, Task::CopyEntries { is_shared }));
@@ -226,16 +229,9 @@ impl Trouble {
         self.untried(entries(false).chain(chunks))
     }
 
-    /// Whether a state machine that has applied this index holds corrupt data that no intact snapshot covers.
-    fn is_held_by(&self, applied: u64, damage: &Damage) -> bool {
-        let is_only_there = |from: u64, to: u64| from.max(self.snapshot + 1) <= to.min(applied);
-        (damage.has_snapshot() && applied >= self.snapshot.max(1))
-            || damage.entries().any(|range| is_only_there(*range.start(), *range.end()))
-    }
-
     /// Whether a repair may replace this node's data with the peer's.
     fn may_repair_from(&self, peer: &Summary) -> bool {
-        self.own.may_take_log_of(peer) && !self.rivals.contains_key(&peer.node)
+        self.own.may_take_log_of(peer) && !self.disputes.contains_key(&peer.node)
     }
 
     fn replacements(&self, damage: &Damage) -> impl Iterator<Item = Remedy> {
@@ -271,7 +267,7 @@ pub(super) fn wait(obstacle: Obstacle) -> Step {
 impl GroupCore {
     pub(crate) fn on_outcome(&mut self, remedy: Remedy, outcome: Outcome) {
         let trouble = self.trouble.get_or_insert_default();
-        trouble.tried.push(remedy);
+        trouble.note_tried(remedy);
         if let (Remedy::Discard { from, .. }, Outcome::Finished) = (remedy, outcome) {
             tracing::info!(group = self.group.0, from, "truncated corrupt entries that were never committed");
         }
@@ -387,8 +383,8 @@ impl GroupCore {
         }
         if let Some(step) = self.compare_last_entries(trouble, facts) {
             return step;
-        } else if !trouble.rivals.is_empty() {
-            return object(Objection::OtherEntries { peers: trouble.rivals.keys().copied().collect() });
+        } else if !trouble.disputes.is_empty() {
+            return object(Objection::OtherEntries { peers: trouble.disputes.keys().copied().collect() });
         } else if !trouble.uncompared.is_empty() && self.awaits(Wait::Comparison, store) {
             return wait(Obstacle::CutWrite { absent: trouble.uncompared.clone() });
         }
@@ -405,18 +401,14 @@ impl GroupCore {
         step.or_else(|| self.introduce(trouble, store)).unwrap_or(Step::Done(Directive::Start))
     }
 
-    fn repair(
+    pub(super) fn repair(
         &self,
         trouble: &mut Trouble,
         store: &mut StoreCore,
         facts: &Facts,
         damage: &Damage,
     ) -> Result<Step, Fault> {
-        // Slow calls for copies can make a step's answers many seconds old, and the peer may have lost its own copy since. So the
-        // state machine is given up only in the next step, right after the probes.
-        let has_fresh_answers = !trouble.tried.iter().any(|remedy| matches!(remedy, Remedy::Ask(..)));
-        let is_due = trouble.may_give_up && trouble.resumed.is_none() && has_fresh_answers;
-        if is_due && self.is_save_overdue(trouble, damage) && self.may_rely_on_peer(trouble, damage) {
+        if self.should_give_up_saving(trouble, damage) {
             return Ok(Step::Done(Directive::Stop));
         }
         // A peer may have followed a reverted node, and have other entries under the same ids. Even a single copy can be wrong then,
@@ -459,106 +451,13 @@ impl GroupCore {
         }
         Ok(wait(Obstacle::NoIntactCopy { lost, answered: trouble.answered() }))
     }
-
-    /// Whether a running state machine has had its time for a snapshot.
-    fn is_save_overdue(&self, trouble: &Trouble, damage: &Damage) -> bool {
-        let Some((raft, saved_at)) = self.raft.zip(trouble.saved_at) else { return false };
-        let is_blocking = self.library == Library::RaftRs || damage.last_entry() > Some(raft.applied);
-        let limit = if is_blocking || self.is_shutting_down { BLOCKING_SAVE_SECONDS } else { SAVE_SECONDS };
-        self.seconds - saved_at >= limit
-    }
-
-    /// Whether a peer has all the corrupt data that the running state machine holds.
-    fn may_rely_on_peer(&self, trouble: &Trouble, damage: &Damage) -> bool {
-        let Some(raft) = self.raft else { return false };
-        let held = damage.last_entry().unwrap_or(0).min(raft.applied).max(trouble.snapshot);
-        trouble.summaries().any(|peer| has_intact_state(peer, held))
-    }
-
-    fn should_save(&self, trouble: &mut Trouble, damage: &Damage) -> bool {
-        if let Some(raft) = self.raft {
-            trouble.saved_at.get_or_insert(self.seconds);
-            return trouble.is_held_by(raft.applied, damage);
-        }
-        let Some(applied) = self.kept_applied else { return false };
-        let is_due = match trouble.saved_at {
-            // The state machine may have applied more since it was last observed.
-            None if !damage.has_snapshot() => trouble.is_held_by(u64::MAX, damage),
-            None => trouble.is_held_by(applied, damage),
-            Some(second) => {
-                let applied = if damage.has_snapshot() { applied } else { applied.max(self.commit) };
-                self.seconds - second >= SAVE_RETRY_SECONDS && trouble.is_held_by(applied, damage)
-            }
-        };
-        if is_due {
-            trouble.saved_at = Some(self.seconds);
-        }
-        is_due
-    }
 }
 
 #[cfg(test)]
 mod tests {
-    use seawall_format::types::{GroupId, Index};
+    use seawall_format::types::GroupId;
 
-    use super::Directive::{Save, Stop};
     use super::*;
-    use crate::replica::core::RaftState;
-    use crate::replica::extension::Extension;
-
-    /// How each step of a running openraft group ends, after it has waited for a snapshot for some seconds. It has applied its
-    /// corrupt entry 5. In each step, the peer reports its own first corrupt entry.
-    fn after_waiting(
-        seconds: u32,
-        first_corrupt_on_peer: [u64; 2],
-        is_shutting_down: bool,
-    ) -> [Directive; 2] {
-        let group = GroupId(1);
-        let raft = Some(RaftState { applied: 9, ..RaftState::default() });
-        let core =
-            GroupCore { raft, seconds, is_shutting_down, ..GroupCore::new(group, 1, Library::Openraft) };
-        let lost = vec![Lost::Entries { group, from: Index(5), to: Index(5), term: None }];
-        let damage = Damage { lost, groups: 1, ..Damage::default() };
-        let mut trouble = Trouble { saved_at: Some(0), fruitless_steps: seconds, ..Trouble::default() };
-        first_corrupt_on_peer.map(|index| {
-            let extension =
-                Extension { is_corrupt: true, first_corrupt: Some(index), ..Extension::default() };
-            let summary = Summary {
-                node: 2,
-                commit: 9,
-                last: 9,
-                extension: Some(extension.into()),
-                ..Summary::default()
-            };
-            trouble.begin_step();
-            trouble.answers =
-                vec![Answer { node: 2, summary: Some(summary), is_admitted: true, steps: None }];
-            loop {
-                match core
-                    .repair(&mut trouble, &mut StoreCore::default(), &Facts::default(), &damage)
-                    .unwrap()
-                {
-                    Step::Try(remedy) => trouble.tried.push(remedy),
-                    Step::Done(directive) => return directive,
-                    Step::Probe { .. } => unreachable!("the peer has answered"),
-                }
-            }
-        })
-    }
-
-    #[test]
-    fn a_state_machine_that_cannot_be_saved_ends_only_if_a_peer_still_has_its_data() {
-        assert_eq!(after_waiting(SAVE_SECONDS, [6, 6], false), [Save, Stop]);
-        assert_eq!(after_waiting(SAVE_SECONDS, [6, 5], false), [Save, Save]);
-        assert_eq!(after_waiting(SAVE_SECONDS, [5, 5], false), [Save, Save]);
-        assert_eq!(after_waiting(SAVE_SECONDS, [5, 5], true), [Save, Save]);
-    }
-
-    #[test]
-    fn a_shutdown_relies_on_a_peer_sooner() {
-        assert_eq!(after_waiting(BLOCKING_SAVE_SECONDS, [6, 6], false), [Save, Save]);
-        assert_eq!(after_waiting(BLOCKING_SAVE_SECONDS, [6, 6], true), [Save, Stop]);
-    }
 
     #[test]
     fn a_peer_whose_entries_could_not_be_compared_is_no_source() {

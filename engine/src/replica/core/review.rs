@@ -65,7 +65,7 @@ impl GroupCore {
             summary.leaderships().iter().any(|it| it.is_of(facts.last.term, facts.last.leader))
         };
         let comparison = |peer: &Summary| {
-            if let Some(&index) = trouble.rivals.get(&peer.node) {
+            if let Some(&index) = trouble.disputes.get(&peer.node) {
                 let task = Task::CompareEntries { first: index, last: index };
                 return (peer.purged < index && index <= peer.last).then_some(Remedy::Ask(peer.node, task));
             }
@@ -116,14 +116,14 @@ impl GroupCore {
         } else if trouble.own.is_barred() {
             return Dispute::Lost;
         }
-        trouble.confirmed_rivals.push(node);
-        if trouble.rivals.insert(node, index).is_none() { Dispute::Begins } else { Dispute::Continues }
+        trouble.confirmed_disputes.push(node);
+        if trouble.disputes.insert(node, index).is_none() { Dispute::Begins } else { Dispute::Continues }
     }
 
     /// Reports that a peer's entry at this index shows no fork.
     pub(crate) fn on_compatible_entry(&mut self, node: u64, index: u64) {
-        if let Some(trouble) = self.trouble.as_mut().filter(|it| it.rivals.get(&node) == Some(&index)) {
-            trouble.rivals.remove(&node);
+        if let Some(trouble) = self.trouble.as_mut().filter(|it| it.disputes.get(&node) == Some(&index)) {
+            trouble.disputes.remove(&node);
         }
     }
 
@@ -131,7 +131,7 @@ impl GroupCore {
     pub(crate) fn has_diverged(&self) -> bool {
         self.trouble.as_ref().is_some_and(|trouble| {
             let mut peers = trouble.answers().flat_map(|it| &it.summary);
-            !trouble.confirmed_rivals.is_empty() || peers.any(|peer| trouble.own.has_diverged_from(peer))
+            !trouble.confirmed_disputes.is_empty() || peers.any(|peer| trouble.own.has_diverged_from(peer))
         })
     }
 
@@ -144,7 +144,7 @@ impl GroupCore {
         let conflicts =
             |answer: &Answer| answer.summary.as_ref().is_some_and(|peer| own.conflicts_with(peer));
         let refuses = |answer: &Answer| match answer.admitted() {
-            Some(peer) => trouble.confirmed_rivals.contains(&peer.node),
+            Some(peer) => trouble.confirmed_disputes.contains(&peer.node),
             None => !answer.is_admitted && (!is_left_out || conflicts(answer)),
         };
         let refusals = trouble.answers().filter(|answer| answer.may_outvote() && refuses(answer));
