@@ -168,15 +168,16 @@ impl<V: Vfs> Node<V> {
     /// One remains while a state machine that may be the last copy of corrupt data waits for disk space.
     ///
     /// # Errors
-    /// As [`Engine::close`].
+    /// As [`Engine::close`]. Also if such a state machine has failed to build its snapshot, and is gone.
     pub async fn close(self, patience: Duration) -> Result<bool> {
         let deadline = Instant::now().checked_add(patience);
         let close = move || {
-            let _closing = store_state::StoreState::of(&self.engine).closing.clone();
+            let state = store_state::StoreState::of(&self.engine);
+            let _closing = state.closing.clone();
             let mut shared = self.engine;
             loop {
                 shared = match Arc::try_unwrap(shared) {
-                    Ok(engine) => return engine.close().map(|()| true),
+                    Ok(engine) => return engine.close().and(state.check_close()).map(|()| true),
                     Err(_) if deadline.is_some_and(|end| Instant::now() >= end) => return Ok(false),
                     Err(shared) => shared,
                 };

@@ -68,6 +68,7 @@ impl<M, V: Vfs> Machine<M, V> {
         {
             T::install(machine, &meta, data).await?;
         }
+        Self::check_history::<T>(machine, storage).await?;
         // openraft asks a state machine with its own snapshots for them, and 0.10 then installs one.
         let applied = applied_index::<T, M>(machine).await?;
         match storage.log.state()?.0 {
@@ -81,6 +82,22 @@ impl<M, V: Vfs> Machine<M, V> {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Refuses a state machine whose last entry has another term than the log has committed at that index. openraft does not compare them.
+    ///
+    /// A node that has left the cluster's history is replaced, but keeps its durable state machine. It would serve that history's writes.
+    /// An entry that is not known to be committed proves nothing, because 0.10 may apply its successor before the fsync.
+    async fn check_history<T: Calls<M>>(machine: &mut M, storage: &Storage<V>) -> io::Result<()> {
+        let Some(applied) = T::applied(machine).await? else { return Ok(()) };
+        let committed = storage.log.committed_id_at(applied.stored().index)?;
+        let Some(own) = committed.filter(|own| own.term != applied.term) else { return Ok(()) };
+        let message = format!(
+            "the state machine belongs to another history: it has applied entry {} of term {}, but the log has committed that \
+             of term {}. Move the state machine aside, and start with an empty one",
+            applied.index, applied.term, own.term
+        );
+        Err(io::Error::new(io::ErrorKind::InvalidData, message))
     }
 
     /// Refuses a store that is older than the state machine shows it to have been. Without a supervisor, nothing would let it catch up.

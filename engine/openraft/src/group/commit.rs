@@ -128,4 +128,16 @@ impl<V: Vfs> Group<V> {
             commit => self.id_at(commit).map(Some),
         }
     }
+
+    /// The id of the entry at this index, if that is known to be committed and the log still has the id.
+    pub(crate) fn committed_id_at(&self, index: Index) -> io::Result<Option<Id>> {
+        let status = self.status()?;
+        if index == status.purged.index {
+            Ok(purged(&status))
+        } else if (status.first..=self.commit.get(&status)).contains(&index) {
+            self.id_at(index).map(Some)
+        } else {
+            Ok(None)
+        }
+    }
 }

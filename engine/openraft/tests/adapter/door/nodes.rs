@@ -35,6 +35,7 @@ pub(super) struct Lines(Arc<Mutex<(Meta, Vec<String>)>>);
 
 /// The first snapshot after this line fails, and with it Raft.
 pub(super) const FAIL_ONCE: &str = "the next snapshot fails";
+pub(super) const FAIL_ALWAYS: &str = "every snapshot fails";
 
 impl Lines {
     pub(super) fn has(&self, line: &str) -> bool {
@@ -66,6 +67,8 @@ impl Application for Lines {
     async fn build(&self) -> io::Result<(Meta, Self::Data)> {
         if self.0.lock().unwrap().1.pop_if(|line| line == FAIL_ONCE).is_some() {
             return Err(io::Error::other(FAIL_ONCE));
+        } else if self.has(FAIL_ALWAYS) {
+            return Err(io::Error::other(FAIL_ALWAYS));
         }
         let (meta, lines) = self.0.lock().unwrap().clone();
         Ok((meta, Cursor::new(serde_json::to_vec(&lines)?)))
@@ -216,11 +219,23 @@ impl Link {
         disk: MemVfs,
         first_members: &[u64],
     ) -> io::Result<Member> {
+        self.start_with(Lines::default(), intent, id, disk, first_members).await
+    }
+
+    /// Starts a node whose state machine has outlasted its last process.
+    pub(super) async fn start_with(
+        &self,
+        lines: Lines,
+        intent: Intent,
+        id: u64,
+        disk: MemVfs,
+        first_members: &[u64],
+    ) -> io::Result<Member> {
         let builder = Builder::<Types, _>::in_store(&open_store(&disk, id, intent), 1, id);
         let supervisor: Supervisor<Raft, _> =
             builder.first_members(members(first_members)).supervise(|token| token)?;
         self.routes().insert(id, Route { supervisor: Some(supervisor.clone()), ..Route::default() });
-        let (lines, link) = (Lines::default(), self.clone());
+        let link = self.clone();
         let call = move |to, _, request| link.to(to).call(request);
         let started = supervisor.start(config(id), self.clone(), StateMachine(lines.clone()), call);
         let (raft, ended) = timeout(PATIENCE, started).await??;

@@ -15,7 +15,7 @@ use seawall_testkit::state_machine::StateMachine;
 use tokio::time::{sleep, timeout};
 
 use super::nodes::{
-    FAIL_ONCE, Lines, Link, Member, PATIENCE, config, eventually, members, open_store, write,
+    FAIL_ALWAYS, FAIL_ONCE, Lines, Link, Member, PATIENCE, config, eventually, members, open_store, write,
 };
 use super::{Builder, Types, confirm_leadership, read_snapshot};
 
@@ -103,6 +103,17 @@ async fn one_failed_snapshot_does_not_cost_the_last_copy() {
     member.raft.shutdown().await.unwrap();
     member.end().await.unwrap();
     assert_restarts_whole(&link, member.disk.copy()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_that_cannot_save_the_last_copy_fails() {
+    let link = Link::default();
+    let mut member = compacted(&link).await;
+    member.raft.client_write(FAIL_ALWAYS.into()).await.unwrap();
+    corrupt_snapshot(&member.disk);
+    member.raft.shutdown().await.unwrap();
+    let error = member.end().await.unwrap_err();
+    assert!(error.to_string().contains(FAIL_ALWAYS), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -372,6 +383,49 @@ async fn a_close_does_not_succeed_while_the_last_copy_waits_for_space() {
     assert!(!store.close(Duration::from_secs(3)).await.unwrap());
     disk.set_capacity(None);
     eventually("the state machine is saved", || !names_ending(&disk.image(), ".manifest").is_empty()).await;
+}
+
+#[tokio::test]
+async fn a_close_fails_if_the_last_copy_could_not_be_saved() {
+    let link = Link::default();
+    let disk = MemVfs::new();
+    let store = open_store(&disk, 1, Intent::NewCluster);
+    let cluster = [link.start_in(&store, 1, disk.clone(), Lines::default()).await.unwrap()];
+    cluster[0].raft.initialize(members(&[1])).await.unwrap();
+    write(&cluster, "a line in the log").await;
+    write(&cluster, FAIL_ALWAYS).await;
+    corrupt(&disk, b"a line in the log");
+    let [member] = cluster;
+    link.kill(member).await;
+    let closed = store.close(PATIENCE).await;
+    assert!(matches!(closed, Err(seawall::Error::Io { .. })), "{closed:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replacement_refuses_a_state_machine_of_another_history() {
+    let other = Link::default().start_cluster(&[1]).await;
+    write(&other, "another cluster's line").await;
+
+    let link = Link::default();
+    let mut cluster = link.start_cluster(&ALL).await;
+    // The first leader is replaced before any write, so the two histories have different terms.
+    cluster[0].raft.wait(Some(PATIENCE)).metrics(|it| it.last_applied > None, "a leader").await.unwrap();
+    let mut disks = Vec::new();
+    for member in cluster.drain(..) {
+        disks.push((member.id, link.kill(member).await));
+    }
+    cluster = try_join_all(disks.into_iter().map(|(id, disk)| link.start(id, disk, &ALL))).await.unwrap();
+    write(&cluster, "first").await;
+    eventually("the line is applied", || cluster[2].lines.has("first")).await;
+    let own = cluster[2].lines.clone();
+    link.kill(cluster.remove(2)).await;
+    write(&cluster, "second").await;
+
+    let refused = link.start_with(other[0].lines.clone(), Intent::Auto, 3, MemVfs::new(), &ALL).await;
+    let error = refused.err().expect("the state machine is accepted");
+    assert!(error.to_string().contains("another history"), "{error}");
+    let replaced = link.start_with(own, Intent::Auto, 3, MemVfs::new(), &ALL).await.unwrap();
+    eventually("the line is applied", || replaced.lines.has("second")).await;
 }
 
 #[tokio::test(start_paused = true)]
