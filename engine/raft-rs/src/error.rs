@@ -85,6 +85,20 @@ pub enum UsageError {
         /// The index of the log's last entry.
         last: u64,
     },
+    /// The state machine at [`Group::start`](crate::Group::start) has applied another entry than the log has committed.
+    #[error(
+        "group {group}: the state machine belongs to another history: it has applied entry {applied} of term {term}, but the log has committed that of term {stored}; move the state machine aside, and start with an empty one"
+    )]
+    StateMachineDiverged {
+        /// The id of the group.
+        group: u64,
+        /// The index of the state machine.
+        applied: u64,
+        /// The term that the state machine reports.
+        term: u64,
+        /// The term of the log's entry.
+        stored: u64,
+    },
 }
 
 /// The [`UsageError`] inside an error that this crate returned, if there is one.

@@ -26,6 +26,7 @@ use crate::writer::check_durable;
 
 mod external;
 mod fetch;
+pub(crate) mod members;
 mod repair;
 mod start;
 mod storage;

@@ -1,7 +1,7 @@
 //! [`Supervisor`]: one group's handle of the store's supervisor. The decisions are made in `seawall::replica`, and this
 //! module translates them for raft-rs.
 //!
-//! `serve` answers peers, `session` calls them, `remedies` and `download` use their answers, and `members` finds them.
+//! `serve` answers peers, `session` calls them, and `remedies` and `download` use their answers.
 //! No lock that `serve` needs is held during a call to a peer, so two nodes can call each other at the same time.
 
 use std::collections::BTreeMap;
@@ -17,11 +17,10 @@ use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
 
 use crate::error::failed;
-use crate::group::Group;
+use crate::group::{Group, members};
 
 mod action;
 mod download;
-mod members;
 mod overlap;
 mod remedies;
 mod remote;

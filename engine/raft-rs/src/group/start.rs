@@ -6,12 +6,13 @@
 use std::io::{self, BufRead};
 
 use raft::eraftpb::{ConfState, SnapshotMetadata};
-use raft::{Config, RawNode, Ready, Result};
+use raft::{Config, RawNode, Ready, Result, Storage};
+use seawall::replica::supervised::Configuration;
 use seawall::vfs::Vfs;
 use seawall::{Error, GroupStatus, Index, SnapshotFault};
 
 use super::storage::is_member;
-use super::{Group, owned_snapshot_index, snapshot_index};
+use super::{Group, members, owned_snapshot_index, snapshot_index};
 use crate::error::{UsageError, engine_error, failed, misused};
 use crate::writer::Writer;
 
@@ -22,6 +23,12 @@ pub trait StateMachine {
     ///
     /// Keep both with the state itself. An index that survives the loss of the state hides that loss.
     fn applied(&self) -> (u64, ConfState);
+
+    /// The term of that entry, or `None` if it is unknown. A durable state machine should keep it with its index:
+    /// [`Group::start`] then refuses one of another history, such as a node may keep when its store is replaced.
+    fn applied_term(&self) -> Option<u64> {
+        None
+    }
 
     /// Replaces the state with a snapshot from the store, and takes its index and configuration from `metadata`.
     ///
@@ -80,12 +87,13 @@ impl<V: Vfs> Group<V> {
     /// | Behind the index [declared durable](Writer::applied) or an external snapshot, and so is the stored snapshot | Refused |
     /// | Ahead of the log | Refused |
     /// | Behind the stored snapshot | It [loads](StateMachine::load) the snapshot, and raft resumes there |
+    /// | At a committed entry, but with [another term](StateMachine::applied_term) | Refused |
     /// | Anywhere else | Raft resumes at its index, with its configuration |
     ///
     /// With a [`Supervisor`](crate::Supervisor), call this at [`Action::Start`](crate::Action::Start).
     ///
     /// # Errors
-    /// [`UsageError::StateMachineBehind`] and [`UsageError::StateMachineAhead`] for the two refusals.
+    /// [`UsageError::StateMachineBehind`], [`UsageError::StateMachineAhead`] and [`UsageError::StateMachineDiverged`] for the refusals.
     /// [`seawall::Error::Blocked`] or [`seawall::Error::Recovering`] while the group needs repair or must catch up.
     /// [`seawall::Error::WrongIdentity`] if the store's node id is that of another member. None of
     /// these touches the state machine. Otherwise the errors of `RawNode::new` and [`StateMachine::load`].
@@ -95,7 +103,7 @@ impl<V: Vfs> Group<V> {
         machine: &mut impl StateMachine,
         logger: &slog::Logger,
     ) -> Result<RawNode<Self>> {
-        if self.other_owner(config.id).is_some() {
+        if self.other_owner(config.id).is_some() || self.has_added_other_owner(config.id) {
             let found = self.engine.identity();
             return Err(failed(Error::WrongIdentity { expected: (found.cluster, config.id), found }));
         }
@@ -108,6 +116,9 @@ impl<V: Vfs> Group<V> {
             }
             _ => error,
         })?;
+        if let (Decision::Resume, Some(term)) = (decision, machine.applied_term()) {
+            self.check_term(applied, term)?;
+        }
         let config = Config { applied: storage.applied()?, ..config.clone() };
         let raw = RawNode::new(&config, storage, logger)?;
         if decision == Decision::Load {
@@ -135,6 +146,27 @@ impl<V: Vfs> Group<V> {
         let owner = Some(self.engine.identity().node).filter(|owner| *owner != node)?;
         let conf = self.initial_configuration(&self.status().ok()?).ok()?;
         is_member(&conf, owner).then_some(owner)
+    }
+
+    /// The same for a member that a later entry has added. This reads the log, unless the store has this node's id.
+    fn has_added_other_owner(&self, node: u64) -> bool {
+        let owner = self.engine.identity().node;
+        let has_owner = |it: &Configuration| it.nodes().any(|member| member == owner);
+        owner != node && members::stored(self).is_ok_and(|all| all.iter().any(has_owner))
+    }
+
+    /// An entry that is not known to be committed proves nothing, because raft-rs may apply its successor before the fsync.
+    fn check_term(&self, applied: u64, term: u64) -> Result<()> {
+        let status = self.status()?;
+        let committed = status.purged.index.0.max(1)..=status.commit.0.max(snapshot_index(&status));
+        if !committed.contains(&applied) {
+            return Ok(());
+        }
+        let stored = self.term(applied)?;
+        if stored == term {
+            return Ok(());
+        }
+        Err(misused(UsageError::StateMachineDiverged { group: self.id.0, applied, term, stored }))
     }
 
     /// Does nothing unless the store has the snapshot's data.

@@ -14,9 +14,10 @@ use seawall::{Error, Index, LogId, Lost, Vote, WriteBatch};
 use super::remote::{Remote, Stopped};
 use super::session::Session;
 use super::wire::{Fields, Request, number};
-use super::{Progress, Supervisor, members};
+use super::{Progress, Supervisor};
 use crate::convert::{found_at, stored};
 use crate::error::failed;
+use crate::group::members;
 use crate::records::APPLIED;
 use crate::writer::check_durable;
 

@@ -46,6 +46,7 @@ const MODES: [Mode; 3] = [Mode::StoredSnapshots, Mode::AppliedIndex, Mode::Exter
 #[derive(Clone, Default)]
 struct State {
     applied: u64,
+    term: Option<u64>,
     conf: ConfState,
     data: Vec<u8>,
 }
@@ -55,6 +56,7 @@ impl State {
         let metadata = snapshot.get_metadata();
         Self {
             applied: metadata.index,
+            term: Some(metadata.term),
             conf: metadata.get_conf_state().clone(),
             data: snapshot.data.to_vec(),
         }
@@ -66,10 +68,15 @@ impl StateMachine for State {
         (self.applied, self.conf.clone())
     }
 
+    fn applied_term(&self) -> Option<u64> {
+        self.term
+    }
+
     fn load(&mut self, metadata: &SnapshotMetadata, reader: &mut dyn BufRead) -> io::Result<()> {
         let mut data = Vec::new();
         reader.read_to_end(&mut data)?;
-        *self = Self { applied: metadata.index, conf: metadata.get_conf_state().clone(), data };
+        let conf = metadata.get_conf_state().clone();
+        *self = Self { applied: metadata.index, term: Some(metadata.term), conf, data };
         Ok(())
     }
 }
@@ -86,7 +93,7 @@ impl Durable {
 impl ExternalSnapshots for Durable {
     fn snapshot(&self, min_index: u64, _: u64) -> raft::Result<Snapshot> {
         let state = Some(self.get()).filter(|state| state.applied >= min_index);
-        let State { applied, conf, data } = state.ok_or(StorageError::SnapshotTemporarilyUnavailable)?;
+        let State { applied, conf, data, .. } = state.ok_or(StorageError::SnapshotTemporarilyUnavailable)?;
         let mut snapshot = Snapshot { data: data.into(), ..Snapshot::default() };
         snapshot.mut_metadata().index = applied;
         snapshot.mut_metadata().set_conf_state(conf);
@@ -217,7 +224,7 @@ impl Member {
     }
 
     fn snapshot(&self, keep: u64) {
-        let State { applied, conf, data } = &self.state;
+        let State { applied, conf, data, .. } = &self.state;
         if self.mode != Mode::ExternalSnapshots {
             self.group.save_snapshot(*applied, conf, data).unwrap();
         }
@@ -245,6 +252,7 @@ impl Member {
         for entry in entries {
             assert_eq!(entry.index, self.state.applied + 1);
             self.state.applied = entry.index;
+            self.state.term = Some(entry.term);
             if entry.get_entry_type() == EntryType::EntryNormal {
                 self.state.data.extend(&entry.data[..]);
             } else {

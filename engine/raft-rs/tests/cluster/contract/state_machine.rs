@@ -3,7 +3,8 @@
 use std::io::{self, BufRead};
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
-use raft::eraftpb::SnapshotMetadata;
+use protobuf::Message as _;
+use raft::eraftpb::{ConfChange, EntryType, SnapshotMetadata};
 use seawall::Founding;
 use seawall_raft::{Action, ExternalSnapshots, StateMachine, Supervisor, UsageError, Wait};
 use seawall_raft::{engine_error, found_in, is_recoverable, usage_error};
@@ -23,6 +24,7 @@ fn conf_at(index: u64) -> ConfState {
 #[derive(Default)]
 struct Machine {
     applied: u64,
+    term: Option<u64>,
     loaded: Option<String>,
 }
 
@@ -31,8 +33,12 @@ impl StateMachine for Machine {
         (self.applied, conf_at(self.applied))
     }
 
+    fn applied_term(&self) -> Option<u64> {
+        self.term
+    }
+
     fn load(&mut self, metadata: &SnapshotMetadata, data: &mut dyn BufRead) -> io::Result<()> {
-        *self = Self { applied: metadata.index, loaded: Some(io::read_to_string(data)?) };
+        *self = Self { applied: metadata.index, term: None, loaded: Some(io::read_to_string(data)?) };
         Ok(())
     }
 }
@@ -109,7 +115,7 @@ impl Store {
         }
         if is_from_peer {
             let snapshot = snapshot_of(self.snapshot, 1, &conf_at(self.snapshot), data.as_bytes());
-            let mut raw = start(&group, &mut Machine { applied: self.stored, loaded: None }).unwrap();
+            let mut raw = start(&group, &mut Machine { applied: self.stored, ..Machine::default() }).unwrap();
             deliver(&mut raw, snapshot_message(2, snapshot));
         } else if self.snapshot > 0 && self.is_external {
             store_applied(&group, self.snapshot, &conf_at(self.snapshot));
@@ -169,7 +175,7 @@ fn start(group: &Group<MemVfs>, machine: &mut Machine) -> raft::Result<Raw> {
 }
 
 fn outcome_of_start(group: &Group<MemVfs>, applied: u64) -> Outcome {
-    let mut machine = Machine { applied, loaded: None };
+    let mut machine = Machine { applied, ..Machine::default() };
     let raw = match start(group, &mut machine) {
         Ok(raw) => raw,
         Err(error) => {
@@ -236,12 +242,43 @@ fn the_store_of_another_member_is_refused() {
 }
 
 #[test]
+fn the_store_of_a_member_that_was_added_later_is_refused() {
+    let group = Group::open(&open(&created()), 1).unwrap();
+    group.bootstrap(&ConfState::from(([2], [])), b"").unwrap();
+    let mut change = entry(1, 2);
+    change.set_entry_type(EntryType::EntryConfChange);
+    change.data = ConfChange { node_id: 1, ..ConfChange::default() }.write_to_bytes().unwrap().into();
+    submit_entries(&group, &[change]).unwrap().wait().unwrap();
+    let logger = slog::Logger::root(slog::Discard, slog::o!());
+    let error = group.start(&Config::new(2), &mut Machine::default(), &logger).err().unwrap();
+    assert!(matches!(engine_error(&error), Some(seawall::Error::WrongIdentity { .. })), "{error}");
+}
+
+#[test]
+fn a_state_machine_of_another_history_is_refused_where_the_log_is_committed() {
+    let group = after_power_loss(&Store { stored: 0, snapshot: 2, is_external: false, log_end: 4 }.write());
+    let mut writer = Writer::new(group.engine());
+    writer.commit(&group, 3).unwrap();
+    writer.submit().unwrap().wait().unwrap();
+    // The snapshot replaces the state at index 1, and entry 4 may be one that a later leader has overwritten.
+    for (applied, can_be_compared) in [(1, false), (2, true), (3, true), (4, false)] {
+        for term in [None, Some(1), Some(2)] {
+            let started = start(&group, &mut Machine { applied, term, loaded: None });
+            let refusal = started.as_ref().err().and_then(usage_error);
+            let is_refused = matches!(refusal, Some(UsageError::StateMachineDiverged { stored: 1, .. }));
+            assert_eq!(is_refused, can_be_compared && term == Some(2), "at {applied} with {term:?}");
+            assert_eq!(started.is_ok(), !is_refused);
+        }
+    }
+}
+
+#[test]
 fn persist_loads_a_peers_snapshot_unless_it_is_external() {
     for is_external in [false, true] {
         let vfs = Store { stored: 0, snapshot: 1, is_external: false, log_end: 1 }.write();
         let group = after_power_loss(&vfs);
         let group = if is_external { attach(group, Evidence::default()) } else { group };
-        let mut machine = Machine { applied: 1, loaded: None };
+        let mut machine = Machine { applied: 1, ..Machine::default() };
         let mut raw = start(&group, &mut machine).unwrap();
         raw.step(snapshot_message(5, snapshot_of(40, 4, &conf_at(40), b"from a peer"))).unwrap();
         group.persist(&raw.ready(), &mut machine).unwrap();
@@ -335,7 +372,7 @@ fn a_founder_that_shows_no_state_starts_only_by_reporting_its_index() {
     assert_eq!(refusal_of_supervisor(&group), None);
     assert_eq!(Outcome::of(&group.initial_state().unwrap_err()), Outcome::Behind);
     assert_eq!(outcome_of_start(&group, 0), Outcome::Behind);
-    start(&group, &mut Machine { applied: 3, loaded: None }).unwrap();
+    start(&group, &mut Machine { applied: 3, ..Machine::default() }).unwrap();
 }
 
 #[derive(Default)]

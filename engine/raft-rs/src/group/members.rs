@@ -7,11 +7,11 @@ use seawall::replica::supervised::{Configuration, first_members, raw};
 use seawall::vfs::Vfs;
 use seawall::{EntryKind, Lost};
 
+use super::Group;
 use crate::conf_change;
-use crate::group::Group;
 
 /// The incoming voters come first.
-pub(super) fn of(index: u64, conf: &ConfState) -> Configuration {
+pub(crate) fn of(index: u64, conf: &ConfState) -> Configuration {
     let sorted = |nodes: &[u64]| {
         let mut nodes = nodes.to_vec();
         nodes.sort_unstable();
@@ -25,7 +25,7 @@ pub(super) fn of(index: u64, conf: &ConfState) -> Configuration {
 /// The configuration at the stored applied index, and all later ones.
 ///
 /// This reads all entries that Raft would deliver, so the engine knows of the corrupt ones afterwards.
-pub(super) fn stored<V: Vfs>(group: &Group<V>) -> raft::Result<Vec<Configuration>> {
+pub(crate) fn stored<V: Vfs>(group: &Group<V>) -> raft::Result<Vec<Configuration>> {
     let conf = match group.initial_configuration(&group.status()?) {
         // The manifest is corrupt. The seeds and the nodes that call remain.
         Err(_) if group.lost().iter().any(|lost| !matches!(lost, Lost::Entries { .. })) => {
@@ -42,7 +42,7 @@ pub(super) fn stored<V: Vfs>(group: &Group<V>) -> raft::Result<Vec<Configuration
 }
 
 /// A configuration, followed by the result of each intact change that the log has after it.
-pub(super) fn with_later<V: Vfs>(group: &Group<V>, first: Configuration) -> raft::Result<Vec<Configuration>> {
+pub(crate) fn with_later<V: Vfs>(group: &Group<V>, first: Configuration) -> raft::Result<Vec<Configuration>> {
     let mut current = first.clone();
     let mut all = vec![first];
     group.scan_intact(current.index + 1..=u64::MAX, |entry| {
