@@ -68,7 +68,8 @@ pub enum Excuse {
     NoCopy,
     /// The last copy was a state machine that could not be saved, because an I/O error had poisoned its store.
     StorePoisoned,
-    /// The last copy is a state machine whose log had already been switched to a newer snapshot, which is corrupt.
+    /// The last copy is a state machine whose log had already been switched to a newer snapshot, which is corrupt. Or it is in
+    /// the log of a backup that lacks the state before that log.
     StateBeforeLog,
     /// A corrupt entry has no copy, and the running nodes cannot prove that it was not committed.
     MayBeCommitted,

@@ -104,6 +104,13 @@ impl Outage<'_> {
             if holding.corrupt_snapshot.is_some() && holding.snapshot < holding.purged() {
                 holding.snapshot = 0;
             }
+            // A backup without its first state cannot be replayed. Its entries can only repair those that a peer's log has too.
+            if holding.is_recovering() && holding.snapshot.max(holding.machine) < holding.purged() {
+                let is_in_other_log = |index: &u64| {
+                    self.holdings.values().any(|it| !it.is_recovering() && it.log.contains_key(index))
+                };
+                holding.log.retain(|index, _| is_in_other_log(index));
+            }
         }
         recoverable_index(self.env, self.group, &usable) < self.env.acknowledged(self.group)
     }

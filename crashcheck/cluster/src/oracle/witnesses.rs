@@ -45,6 +45,8 @@ pub(crate) struct Witnesses {
     contacts: BTreeMap<[u64; 2], Duration>,
     departures: BTreeMap<u64, Departure>,
     rollbacks: BTreeMap<u64, Rollback>,
+    /// When each node has last lost a store that was itself a replacement.
+    second_losses: BTreeMap<u64, Duration>,
 }
 
 fn progress(process: &Process) -> (u64, u64) {
@@ -85,6 +87,15 @@ impl Witnesses {
         self.rollbacks.insert(node, Rollback::default());
     }
 
+    pub(crate) fn note_second_loss(&mut self, env: &Env, node: u64) {
+        self.second_losses.insert(node, env.now());
+    }
+
+    /// Whether a peer may still report a lost store that the node does not know of, and which may have had any group.
+    pub(crate) fn may_learn_of_other_store(&self, env: &Env, node: u64) -> bool {
+        self.second_losses.get(&node).is_some_and(|since| !self.have_all_seen(env, node, *since))
+    }
+
     /// The node has an empty replica in the place of one that its peers have been able to see since this time.
     pub(crate) fn note_lost_replica(&mut self, env: &Env, node: u64, since: Duration) {
         self.sightings.remove(&node);
@@ -106,7 +117,11 @@ impl Witnesses {
     }
 
     pub(crate) fn is_known_to_all(&self, env: &Env, node: u64) -> bool {
-        env.config.node_ids().all(|peer| peer == node || self.has_seen(peer, node, Duration::ZERO))
+        self.have_all_seen(env, node, Duration::ZERO)
+    }
+
+    fn have_all_seen(&self, env: &Env, node: u64, since: Duration) -> bool {
+        env.config.node_ids().all(|peer| peer == node || self.has_seen(peer, node, since))
     }
 
     /// Called at each tick.

@@ -150,6 +150,7 @@ impl World {
     fn tend(&mut self, process: &Process, group: u64) -> anyhow::Result<()> {
         let Process { context, application } = process;
         let is_unaware = self.witnesses.is_unaware(context.node);
+        let may_learn_more = self.witnesses.may_learn_of_other_store(&context.env, context.node);
         let has_returned = self.nodes[&context.node].left_groups.contains(&group);
         let Some(placement) = self.node(context.node).groups.get_mut(&group) else { return Ok(()) };
         if placement.is_deleted {
@@ -172,7 +173,7 @@ impl World {
         // A peer that has missed the node's absence still remembers its earlier replica. And a replacement that joins an older
         // group cannot know that its lost store was no member, nor can one whose peers had the group before they met it.
         let is_suspect = has_returned || (placement.is_declared && context.disk.exposure().amnesia);
-        if is_unaware {
+        if is_unaware || (may_learn_more && placement.is_declared) {
             placement.aware_at = context.env.now() + PROBE_BACKOFF;
         }
         placement.is_current |=

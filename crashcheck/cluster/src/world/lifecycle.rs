@@ -287,6 +287,9 @@ impl World {
     /// A replacement always gets a supervisor, without which it could not catch up.
     pub(super) fn replace_store(&mut self, id: u64) {
         self.crash(id, Exit::Kill, Some(RESTART_DELAY));
+        if self.nodes[&id].disk.exposure().amnesia {
+            self.witnesses.note_second_loss(&self.env, id);
+        }
         let claims_to_be_new = self.env.config.launch == Launch::NewIfEmpty;
         self.strike(|world| world.create_store(id, !claims_to_be_new));
         self.nodes[&id].disk.expose(|exposure| exposure.amnesia = true);

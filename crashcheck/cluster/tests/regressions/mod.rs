@@ -464,6 +464,8 @@ fn seeds_that_have_failed_pass() {
         (RaftRs, 25_010_679, "a wiped follower has taken writes, but not yet its new history id"),
         (RaftRs, 26_006_979, "a reverted follower has taken writes, but not yet its leader's id"),
         (RaftRs, 27_011_136, "a founder is restored without its state, and all other snapshots are corrupt"),
+        (RaftRs, 31_015_320, "a declared group runs before its node learns of a second lost store"),
+        (RaftRs, 31_020_816, "only a backup without its first state has some entries"),
         (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
     ] {
         let mut plan = Plan::draw(framework, seed);
