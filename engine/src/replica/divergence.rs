@@ -74,9 +74,12 @@ impl Summary {
     /// Whether this node may replace its log with the peer's.
     ///
     /// Two reverted nodes elect a leader and take a snapshot, all before they record that leadership. Their witness starts, and finds
-    /// a longer log with the same terms. So a peer that is stale or accused needs more than that.
+    /// a longer log with the same terms. So a peer that is stale or accused needs more than that. Nor is a shared leadership enough
+    /// for a snapshot, because the peer may have been reverted to the middle of it.
     pub(super) fn may_take_log_of(&self, peer: &Self) -> bool {
-        !peer.is_barred() || self.shares_end_with(peer)
+        let keeps_commits =
+            self.commit < FIRST_ENTRY.0 || peer.purged <= self.commit || peer.has_end_of(self);
+        !peer.is_barred() || (self.shares_end_with(peer) && keeps_commits)
     }
 
     /// Whether both have recorded the leadership in which the shorter log ends, or that log is empty.
@@ -222,7 +225,7 @@ impl Summary {
 mod tests {
     use super::*;
     use crate::replica::Role;
-    use crate::replica::extension::Extension;
+    use crate::replica::extension::{EntryId, Extension};
     use crate::replica::leaderships::UNCOMMITTED;
     use crate::replica::summary::tests::node;
 
@@ -292,6 +295,22 @@ mod tests {
             let mut behind = Summary { is_recovering: true, ..with(is_stale, &[(2, 19, 1)]) };
             behind.members.voters = voters.iter().copied().collect();
             assert_eq!(behind.compare(&ahead), agreement, "{behind:?}");
+        }
+    }
+
+    #[test]
+    fn the_snapshot_of_a_stale_peer_must_be_known_to_cover_this_log() {
+        let leader = Leadership { index: 2, term: 1, leader: 0, id: 7 };
+        let with = |is_barred, terms: &[Run]| {
+            let (_, index, term) = terms[0];
+            let last = EntryId { index, term, leader: 0 };
+            let extension = Extension { leaderships: vec![leader], last, is_barred, ..Extension::default() };
+            Summary { last: index, extension: Some(extension.into()), ..node(1, Role::Stopped, terms) }
+        };
+        let own = with(false, &[(2, 17, 1)]);
+        for (end_of_term, may_take_it) in [(5, false), (17, true)] {
+            let peer = Summary { purged: 36, ..with(true, &[(36, 36, 2), (2, end_of_term, 1)]) };
+            assert_eq!(own.may_take_log_of(&peer), may_take_it);
         }
     }
 

@@ -1,4 +1,4 @@
-//! Where the earlier terms of a group's committed log began and ended. Does no I/O.
+//! Where the terms of a group's committed log began and ended. Does no I/O.
 //!
 //! A member that returns is admitted if the term of its last committed entry went on at least that far. The log shows that only until
 //! it is compacted, so the terms are recorded, back to the member that lags most.
@@ -12,8 +12,8 @@ use crate::failpoints::capacity;
 
 /// The record that holds them, as varints: the history id or 0, [`Terms::forgotten_to`], and three for each run.
 pub(super) const KEY: &[u8] = b"seawall/history/terms";
-/// This many of the newest runs are kept even if no member needs them.
-const NEWEST: usize = 8;
+/// This many of the newest runs are kept even if no member needs them: the present one, and eight that have ended.
+const NEWEST: usize = 9;
 /// Of the others, the oldest are kept. A member that stays away needs the same run however many follow.
 const MAX_OLDER: usize = 56;
 
@@ -53,11 +53,11 @@ pub(super) fn since_last_write(runs: &[Run], end: (u64, u64)) -> impl Iterator<I
 }
 
 impl Terms {
-    /// Adds runs that have ended, and drops those that no member needs. Each member has committed up to `floor`.
-    pub(super) fn with(&self, ended: &[Run], floor: u64) -> Self {
-        let mut runs = join(&self.runs, ended);
+    /// Adds committed runs, and drops those that no member needs. Each member has committed up to `floor`.
+    pub(super) fn with(&self, new: &[Run], floor: u64) -> Self {
+        let mut runs = join(&self.runs, new);
         runs.retain(|(_, last, _)| *last >= FIRST_ENTRY.0);
-        let mut older = runs.split_off(capacity("newest terms", 2..=NEWEST).min(runs.len()));
+        let mut older = runs.split_off(capacity("newest terms", 3..=NEWEST).min(runs.len()));
         // A crash may take a member's commit index back into the term before.
         let needed = older.partition_point(|(_, last, _)| *last >= floor);
         let is_lagging = runs.last().is_some_and(|(_, last, _)| *last >= floor);
@@ -109,7 +109,7 @@ mod tests {
     #[test]
     fn only_the_newest_runs_are_kept_while_all_members_follow() {
         let terms = after(100, |commit| commit);
-        assert_eq!((terms.runs.len(), terms.forgotten_to), (NEWEST, 929));
+        assert_eq!((terms.runs.len(), terms.forgotten_to), (NEWEST, 919));
     }
 
     #[test]

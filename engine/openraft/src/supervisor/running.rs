@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::handle::{Handle, Policy, Stop, View};
 use super::space::{Compactor, Pause};
-use super::state::{POLL_INTERVAL, Shared, is_removal};
+use super::state::{POLL_INTERVAL, Shared};
 use crate::node_number;
 
 /// A leader on a full disk transfers its leadership after this time, so that a purge has had its chance.
@@ -83,15 +83,10 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                 self.take_raft();
                 raft.stop().await;
             }
-            keeper.finish(outlasts_unsaved).await
+            keeper.finish(outlasts_unsaved).await;
         };
-        let saved = self.unless_unwritable(save).await?;
-        // These ends would otherwise count as a success. After any other, the store is repaired or its corruption is reported.
-        let is_normal_end = match &stop {
-            Ok(stop) => matches!(stop, Stop::Requested) || self.core.is_shutting_down(),
-            Err(error) => is_removal(error),
-        };
-        if is_normal_end { saved.and(stop) } else { stop }
+        self.unless_unwritable(save).await?;
+        stop
     }
 }
 

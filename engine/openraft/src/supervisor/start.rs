@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use seawall::replica::Fault;
 use seawall::vfs::Vfs;
 use tokio::sync::{MutexGuard, oneshot};
 use tokio::time::sleep;
 
 use super::Supervisor;
 use super::handle::Handle;
-use super::state::{Shared, is_removal};
+use super::state::Shared;
 use crate::door::keeper::Keeper;
 use crate::door::storage::Storage;
 use crate::group::{Group, io_error};
@@ -121,7 +122,10 @@ async fn result_of(ended: oneshot::Receiver<io::Result<()>>) -> io::Result<()> {
 
 /// A removal from the cluster is a normal end.
 pub(crate) fn watching(ended: oneshot::Receiver<io::Result<()>>) -> Watching {
-    result_of(ended).map(|result| result.or_else(|e| if is_removal(&e) { Ok(()) } else { Err(e) })).boxed()
+    let is_removal = |e: &io::Error| e.get_ref().and_then(|it| it.downcast_ref()) == Some(&Fault::Removed);
+    result_of(ended)
+        .map(move |result| result.or_else(|e| if is_removal(&e) { Ok(()) } else { Err(e) }))
+        .boxed()
 }
 
 /// Why a supervisor has ended before its Raft was ready.

@@ -113,10 +113,6 @@ impl<V: Vfs> Drop for Shield<'_, V> {
     }
 }
 
-pub(super) fn is_removal(error: &io::Error) -> bool {
-    error.get_ref().and_then(|it| it.downcast_ref()) == Some(&Fault::Removed)
-}
-
 impl<R: Handle, V: Vfs> Shared<R, V> {
     pub(super) fn new(group: Arc<Group<V>>, id: R::NodeId, command: fn(String) -> R::Command) -> Self {
         let state = State {

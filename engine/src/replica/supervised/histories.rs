@@ -67,13 +67,20 @@ impl Supervised {
         self.add_leaderships(&[Leadership { index, term, leader, id }])
     }
 
-    /// Records those of a log's committed runs that have ended in this one too. Returns whether the record is up to date.
+    /// Records those of a log's committed runs that have ended in this one too, and where the present one has begun. Returns whether
+    /// the record is up to date.
+    ///
+    /// A reverted node elects itself, and compacts its log at once. Only that beginning contradicts a witness that has gone on in
+    /// the earlier term: a recorded end may come from a lagging peer, and so proves nothing about later entries.
     fn add_terms(&self, own: &Summary, runs: &[Run], forgotten_to: u64) -> bool {
         let Some((.., commit_term)) = own.terms.first() else { return false };
         let has_ended = |(_, last, term): &&Run| term < commit_term && *last < own.commit;
-        let ended: Vec<_> = runs.iter().filter(has_ended).copied().collect();
+        let is_present =
+            |(first, _, term): &&Run| term == commit_term && (FIRST_ENTRY.0 + 1..=own.commit).contains(first);
+        let mut new: Vec<_> = runs.iter().filter(has_ended).copied().collect();
+        new.extend(runs.iter().find(is_present).map(|&(first, _, term)| (first, first, term)));
         let known = self.replica.recorded_terms();
-        let mut all = known.with(&ended, lock(&self.state).core.lowest_commit());
+        let mut all = known.with(&new, lock(&self.state).core.lowest_commit());
         all.forgotten_to = all.forgotten_to.max(forgotten_to.min(own.commit));
         let has_room = || all.runs.len() <= known.runs.len() || self.may_record_more();
         all == known || (has_room() && self.submit_record(terms::KEY, all.encode(own.history)))

@@ -32,8 +32,8 @@ impl Reverted {
         Self { sim, others }
     }
 
-    /// Node 1 is reverted together with its memory, so it commits other entries in the leadership in which the cluster has grown.
-    fn with_its_memory() -> Self {
+    /// The image is from the leadership in which the cluster has grown.
+    fn within_a_term() -> Self {
         let mut sim = Sim::new(Mode::StoredSnapshots, 1);
         sim.write([1]);
         sim.run(2 * ROUNDS_PER_STEP);
@@ -49,6 +49,12 @@ impl Reverted {
         sim.run(3 * ROUNDS_PER_STEP);
         let others = [2, 3].map(|id| (id, sim.kill(id)));
         sim.launch(1, image, &[1]);
+        Self { sim, others }
+    }
+
+    /// Node 1 is reverted together with its memory, so it commits other entries in that leadership.
+    fn with_its_memory() -> Self {
+        let Self { sim, others } = Self::within_a_term();
         let engine = sim.members[&1].group.engine();
         let last = sim.members[&1].status().last.index;
         let mut write = engine.read(GROUP, last..last.next(), u64::MAX).unwrap().remove(0);
@@ -254,4 +260,21 @@ fn a_group_without_a_history_id_records_its_terms() {
     sim.run(2 * ROUNDS_PER_STEP);
     let record = |key| sim.members[&2].group.engine().record(GROUP, key).unwrap();
     assert!(record("seawall/history").is_none() && record("seawall/history/terms").is_some());
+}
+
+#[test]
+fn a_witness_keeps_its_log_if_a_reverted_sole_voter_compacts_before_its_first_step() {
+    let Reverted { mut sim, others: [(id, witness), _] } = Reverted::within_a_term();
+    sim.run_until("it starts", |sim| sim.members[&1].raw.is_some());
+    sim.run((ROUNDS_PER_STEP - sim.rounds % ROUNDS_PER_STEP) % ROUNDS_PER_STEP);
+    sim.raw(1).campaign().unwrap();
+    (10..30).for_each(|nth| sim.raw(1).propose(Vec::new(), command(nth)).unwrap());
+    sim.run(2);
+    // Its log no longer shows where its new term began.
+    sim.members[&1].snapshot(0);
+    sim.boot(id, witness);
+    let last = sim.members[&id].status().last;
+    sim.run(4 * ROUNDS_PER_STEP);
+    assert_eq!(sim.members[&id].status().last, last);
+    assert_eq!(sim.members[&1].fault, Some(Fault::OtherHistory));
 }
