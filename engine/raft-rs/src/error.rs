@@ -85,9 +85,9 @@ pub enum UsageError {
         /// The index of the log's last entry.
         last: u64,
     },
-    /// The state machine at [`Group::start`](crate::Group::start) has applied another entry than the log has committed.
+    /// The state machine at [`Group::start`](crate::Group::start) has applied another entry than the log has at that index.
     #[error(
-        "group {group}: the state machine belongs to another history: it has applied entry {applied} of term {term}, but the log has committed that of term {stored}; move the state machine aside, and start with an empty one"
+        "group {group}: the state machine has applied entry {applied} of term {term}, but the log has term {stored} there, so one of them is of another history or an old copy; move both aside, and replace the node"
     )]
     StateMachineDiverged {
         /// The id of the group.

@@ -124,7 +124,12 @@ impl<V: Vfs> Supervisor<V> {
             group: group.clone(),
             node,
             seeds: Vec::new(),
-            wrong_node: group.other_owner(node).map(|stored| Fault::WrongNode { node, stored }),
+            // If the log cannot be read, `Group::start` asks again.
+            wrong_node: group
+                .other_owner(node)
+                .ok()
+                .flatten()
+                .map(|stored| Fault::WrongNode { node, stored }),
         }
     }
 

@@ -45,7 +45,7 @@ pub trait ExternalSnapshots: Send + Sync {
 
     /// Replaces the state machine with a peer's snapshot, or with the first state from [`Group::bootstrap`].
     ///
-    /// The change must be atomic, include the snapshot's index, and be durable on return. It is enough to store the data
+    /// The change must be atomic, include the snapshot's index and term, and be durable on return. It is enough to store the data
     /// that way and load it later. The same snapshot may be installed more than once.
     ///
     /// # Errors

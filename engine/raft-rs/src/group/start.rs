@@ -11,7 +11,6 @@ use seawall::replica::supervised::Configuration;
 use seawall::vfs::Vfs;
 use seawall::{Error, GroupStatus, Index, SnapshotFault};
 
-use super::storage::is_member;
 use super::{Group, members, owned_snapshot_index, snapshot_index};
 use crate::error::{UsageError, engine_error, failed, misused};
 use crate::writer::Writer;
@@ -24,13 +23,13 @@ pub trait StateMachine {
     /// Keep both with the state itself. An index that survives the loss of the state hides that loss.
     fn applied(&self) -> (u64, ConfState);
 
-    /// The term of that entry, or `None` if it is unknown. A durable state machine should keep it with its index:
+    /// The term of that entry, or of the snapshot that was loaded since. `None` means unknown. A durable state machine should keep it:
     /// [`Group::start`] then refuses one of another history, such as a node may keep when its store is replaced.
     fn applied_term(&self) -> Option<u64> {
         None
     }
 
-    /// Replaces the state with a snapshot from the store, and takes its index and configuration from `metadata`.
+    /// Replaces the state with a snapshot from the store, and takes its index, term and configuration from `metadata`.
     ///
     /// # Errors
     /// Return the errors of `data` as they are. Keep the old state after any error: it may be the last intact copy.
@@ -87,7 +86,7 @@ impl<V: Vfs> Group<V> {
     /// | Behind the index [declared durable](Writer::applied) or an external snapshot, and so is the stored snapshot | Refused |
     /// | Ahead of the log | Refused |
     /// | Behind the stored snapshot | It [loads](StateMachine::load) the snapshot, and raft resumes there |
-    /// | At a committed entry, but with [another term](StateMachine::applied_term) | Refused |
+    /// | At an entry that has [another term](StateMachine::applied_term) in the log | Refused |
     /// | Anywhere else | Raft resumes at its index, with its configuration |
     ///
     /// With a [`Supervisor`](crate::Supervisor), call this at [`Action::Start`](crate::Action::Start).
@@ -103,7 +102,7 @@ impl<V: Vfs> Group<V> {
         machine: &mut impl StateMachine,
         logger: &slog::Logger,
     ) -> Result<RawNode<Self>> {
-        if self.other_owner(config.id).is_some() || self.has_added_other_owner(config.id) {
+        if self.other_owner(config.id)?.is_some() {
             let found = self.engine.identity();
             return Err(failed(Error::WrongIdentity { expected: (found.cluster, config.id), found }));
         }
@@ -141,25 +140,18 @@ impl<V: Vfs> Group<V> {
         if ready.snapshot().is_empty() { Ok(()) } else { self.load_snapshot(machine) }
     }
 
-    /// The store's node id, if it is the Raft id of a member other than `node`.
-    pub(crate) fn other_owner(&self, node: u64) -> Option<u64> {
-        let owner = Some(self.engine.identity().node).filter(|owner| *owner != node)?;
-        let conf = self.initial_configuration(&self.status().ok()?).ok()?;
-        is_member(&conf, owner).then_some(owner)
-    }
-
-    /// The same for a member that a later entry has added. This reads the log, unless the store has this node's id.
-    fn has_added_other_owner(&self, node: u64) -> bool {
+    /// The store's node id, if it is the Raft id of a member other than `node`. This reads the log, unless the two are equal.
+    pub(crate) fn other_owner(&self, node: u64) -> Result<Option<u64>> {
         let owner = self.engine.identity().node;
         let has_owner = |it: &Configuration| it.nodes().any(|member| member == owner);
-        owner != node && members::stored(self).is_ok_and(|all| all.iter().any(has_owner))
+        let is_other_member = owner != node && members::stored(self)?.iter().any(has_owner);
+        Ok(is_other_member.then_some(owner))
     }
 
-    /// An entry that is not known to be committed proves nothing, because raft-rs may apply its successor before the fsync.
+    /// Raft takes the log's entry at the applied index for committed, and so would never replace it.
     fn check_term(&self, applied: u64, term: u64) -> Result<()> {
-        let status = self.status()?;
-        let committed = status.purged.index.0.max(1)..=status.commit.0.max(snapshot_index(&status));
-        if !committed.contains(&applied) {
+        // If the log had lost its end, the founding has made up the entries before its own, and their terms.
+        if applied == 0 || applied + 1 == self.founded_at {
             return Ok(());
         }
         let stored = self.term(applied)?;

@@ -249,19 +249,18 @@ fn the_store_of_a_member_that_was_added_later_is_refused() {
     change.set_entry_type(EntryType::EntryConfChange);
     change.data = ConfChange { node_id: 1, ..ConfChange::default() }.write_to_bytes().unwrap().into();
     submit_entries(&group, &[change]).unwrap().wait().unwrap();
+    let stepped = Supervisor::new(&group, 2).step(None, |_, _| None);
+    assert_eq!(stepped.err(), Some(seawall::replica::Fault::WrongNode { node: 2, stored: 1 }));
     let logger = slog::Logger::root(slog::Discard, slog::o!());
     let error = group.start(&Config::new(2), &mut Machine::default(), &logger).err().unwrap();
     assert!(matches!(engine_error(&error), Some(seawall::Error::WrongIdentity { .. })), "{error}");
 }
 
 #[test]
-fn a_state_machine_of_another_history_is_refused_where_the_log_is_committed() {
+fn a_state_machine_of_another_history_is_refused() {
     let group = after_power_loss(&Store { stored: 0, snapshot: 2, is_external: false, log_end: 4 }.write());
-    let mut writer = Writer::new(group.engine());
-    writer.commit(&group, 3).unwrap();
-    writer.submit().unwrap().wait().unwrap();
-    // The snapshot replaces the state at index 1, and entry 4 may be one that a later leader has overwritten.
-    for (applied, can_be_compared) in [(1, false), (2, true), (3, true), (4, false)] {
+    // The snapshot replaces the state at index 1.
+    for (applied, can_be_compared) in [(1, false), (2, true), (3, true), (4, true)] {
         for term in [None, Some(1), Some(2)] {
             let started = start(&group, &mut Machine { applied, term, loaded: None });
             let refusal = started.as_ref().err().and_then(usage_error);

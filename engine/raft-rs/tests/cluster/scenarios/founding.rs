@@ -5,10 +5,11 @@ use raft::{GetEntriesContext, Storage, StorageError};
 use seawall::replica::Fault;
 use seawall::vfs::Vfs;
 use seawall::vfs::mem::MemVfs;
-use seawall::{Error, Founding};
+use seawall::{Driver, Engine, Error, Founding, Options, Vote, WriteBatch};
 use seawall_raft::{Action, Wait, found_in};
+use seawall_testkit::fixtures::durably;
 
-use super::{MODES, Member, Mode, Remains, Sim, State, commands};
+use super::{GROUP, MODES, Member, Mode, Remains, Sim, State, commands};
 
 const NEW_CLUSTER: u64 = 2;
 const VOTERS: [u64; 3] = [5, 2, 3];
@@ -129,6 +130,13 @@ fn nodes_of_the_old_cluster_and_of_a_second_founding_are_refused() {
 fn a_durable_state_machine_makes_up_for_a_lost_end_of_the_log() {
     for mode in [Mode::AppliedIndex, Mode::ExternalSnapshots] {
         let [source, _] = old_stores(mode);
+        // The survivor has campaigned in vain, so the entries that fill the gap get a later term than the state machine's.
+        let options = Options { driver: Driver::Caller, ..Options::default() };
+        let (engine, _) = Engine::open_in(source.vfs.clone(), options).unwrap();
+        let mut batch = WriteBatch::new();
+        batch.vote(GROUP, Vote::new(7, 1, []));
+        durably(&engine, &batch);
+        engine.close().unwrap();
         source.zero(&source.sectors_of(2, ".seg"));
         new_cluster(mode, founder(&source, 5, 0)).check_service(0..4);
     }
