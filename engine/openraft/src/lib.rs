@@ -40,6 +40,7 @@
 mod blocking;
 mod codec;
 mod door;
+mod dropped;
 mod entries;
 mod found;
 mod group;
@@ -175,14 +176,16 @@ impl<V: Vfs> Node<V> {
             let state = store_state::StoreState::of(&self.engine);
             let _closing = state.closing.clone();
             let mut shared = self.engine;
-            loop {
+            let is_closed = loop {
                 shared = match Arc::try_unwrap(shared) {
-                    Ok(engine) => return engine.close().and(state.check_close()).map(|()| true),
-                    Err(_) if deadline.is_some_and(|end| Instant::now() >= end) => return Ok(false),
+                    Ok(engine) => break engine.close().map(|()| true)?,
+                    Err(_) if deadline.is_some_and(|end| Instant::now() >= end) => break false,
                     Err(shared) => shared,
                 };
                 std::thread::sleep(Duration::from_millis(1));
-            }
+            };
+            // While a handle remains, a state machine may still be waiting for space.
+            if is_closed { state.dropped.check_all().map(|()| true) } else { Ok(false) }
         };
         tokio::task::spawn_blocking(close).await.unwrap_or(Err(Error::Closed))
     }

@@ -132,7 +132,7 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
         let _active = self.0.activity.read().await;
         let ended = self.with_probes(&call, Box::pin(self.0.keep_running(config, start, &call))).await;
         Box::pin(self.end()).await;
-        ended
+        self.0.unless_dropped(ended)
     }
 
     /// For an application that keeps its `Raft`: repairs the store and lets a replacement catch up. Call it before you load the
@@ -187,7 +187,7 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
         let stop = self.with_probes(&call, Box::pin(self.0.run_once(raft, &call))).await;
         Box::pin(self.end()).await;
         let lost = self.0.group.lost();
-        match stop.and_then(|stop| self.0.check().map(|()| stop))? {
+        let ended = stop.and_then(|stop| self.0.check().map(|()| stop)).and_then(|stop| match stop {
             Stop::Requested => Ok(()),
             Stop::Panicked => Err(io::Error::other("Raft has panicked")),
             _ if self.0.core.is_shutting_down() => Ok(()),
@@ -199,13 +199,15 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
                 Err(io::Error::other(format!("Raft has stopped ({why}): restart this node")))
             }
             _ => Err(io::Error::other(Fault::MustRestart { lost })),
-        }
+        });
+        self.0.unless_dropped(ended)
     }
 
     /// Shuts Raft down for good, and waits until the supervisor has ended. Keep answering the peers meanwhile.
     ///
     /// Unlike `Raft::shutdown`, it also ends a start, and an append that waits for space. It first reads the snapshot and the log that the next start needs. If they are corrupt, they are
     /// repaired or the state machine is saved. That waits for free space if the disk is full and no peer has a copy.
+    /// If the save fails, the supervisor's end is an error.
     pub async fn shutdown(&self) {
         self.0.core.shut_down();
         self.0.changed.notify_waiters();

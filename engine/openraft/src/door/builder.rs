@@ -130,7 +130,7 @@ macro_rules! define_builder {
             ///
             /// # Errors
             /// If the directory does not fit the [intent](Self::intent), if the store cannot be opened, or if its snapshot is
-            /// corrupt. The source is the [`seawall::Error`]. Also if the state machine is of a later term than the store.
+            /// corrupt. The source is the [`seawall::Error`]. Also if the state machine is of a later term than the store, or of another history.
             pub async fn open<M: RaftStateMachine<C>>(self, machine: M) -> io::Result<(Log<C, V>, Machine<M, V>)> {
                 self.open_unsupervised(|_| Ok(machine)).await
             }
@@ -257,7 +257,7 @@ macro_rules! define_start {
         /// machine for `Raft::new`. `call` is as in [`start`](Self::start).
         ///
         /// # Errors
-        /// If the snapshot cannot be read, or the state machine fails.
+        /// If the snapshot cannot be read, or the state machine fails or is of another history.
         pub async fn wrap<$($machine)* N, Call>(
             &self,
             network: N,

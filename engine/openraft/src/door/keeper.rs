@@ -2,6 +2,8 @@
 //!
 //! Raft may be shut down, or fail, before anything has found that the snapshot or the log is corrupt. The state machine
 //! is then the last copy on this node. So the wrapper passes it to a task of its own, the keeper, which reads both first.
+//!
+//! Once a state machine is needed, it counts as [dropped](crate::dropped) until it is saved. So no failure can pass for a success.
 
 use std::io;
 use std::sync::Arc;
@@ -12,6 +14,7 @@ use tokio::sync::oneshot;
 use super::machine::{Calls, Machine, rebuild};
 use super::storage::Storage;
 use crate::group::SPACE_POLL_INTERVAL;
+use crate::store_state::StoreState;
 
 /// The state machine's own errors may be temporary, or the reason why Raft has stopped.
 const MAX_FAILURES: u32 = 3;
@@ -43,10 +46,8 @@ impl Keeper {
         let wrapper = Machine::new(machine, storage.clone(), Some(hand_over));
         let task = async move {
             let order = ordered.await.unwrap_or(Order::Save);
-            if order != Order::Release
-                && let Ok(mut machine) = dropped.await
-            {
-                save_if_corrupt::<T, M, V>(&mut machine, &storage, order).await;
+            if order != Order::Release {
+                save_if_corrupt::<T, M, V>(dropped.await.ok(), &storage, order).await;
             }
             drop((storage, running));
         };
@@ -67,7 +68,8 @@ impl Keeper {
     }
 }
 
-async fn save_if_corrupt<T: Calls<M>, M, V: Vfs>(machine: &mut M, storage: &Storage<V>, order: Order) {
+/// There is no state machine if openraft has dropped it in the middle of a change.
+async fn save_if_corrupt<T: Calls<M>, M, V: Vfs>(machine: Option<M>, storage: &Storage<V>, order: Order) {
     let log = &storage.log;
     let is_readable = log.find_corruption().await;
     let group = log.id.0;
@@ -76,16 +78,34 @@ async fn save_if_corrupt<T: Calls<M>, M, V: Vfs>(machine: &mut M, storage: &Stor
         None if is_readable => return,
         None => tracing::warn!(group, "saving the state machine, because the store could not be checked"),
     }
+    let dropped = &StoreState::of(&log.engine).dropped;
+    dropped.insert(log.id, "it was interrupted in a change or a snapshot");
+    if let Some(mut machine) = machine {
+        match save::<T, M, V>(&mut machine, storage, order).await {
+            Ok(()) => dropped.remove(log.id),
+            Err(error) => dropped.insert(log.id, error),
+        }
+    }
+    // The application has removed the group.
+    if log.status().is_err() {
+        dropped.remove(log.id);
+    }
+}
+
+async fn save<T: Calls<M>, M, V: Vfs>(machine: &mut M, storage: &Storage<V>, order: Order) -> io::Result<()> {
+    let log = &storage.log;
     let mut failures = 0;
     while let Err(error) = rebuild::<T, M, V>(machine, storage).await {
-        tracing::error!(group, %error, "the state machine, which may be the last copy, has not been saved");
-        let is_kept = order == Order::SaveOrKeep && log.unsaved_last().is_some();
+        tracing::error!(group = log.id.0, %error, "the state machine, which may be the last copy, has not been saved");
         let lacks_space = error.kind() == io::ErrorKind::StorageFull || log.is_snapshot_too_risky();
         failures += u32::from(!lacks_space);
-        if is_kept || failures == MAX_FAILURES || log.replica.check().is_err() {
-            return;
+        if order == Order::SaveOrKeep && log.unsaved_last().is_some() {
+            break;
+        } else if failures == MAX_FAILURES || log.replica.check().is_err() {
+            return Err(error);
         }
         // A close of the store does not end this wait, and so does not report success meanwhile.
         tokio::time::sleep(SPACE_POLL_INTERVAL).await;
     }
+    Ok(())
 }

@@ -15,7 +15,7 @@ use crate::group::Id;
 ///
 /// | When | The wrapper |
 /// | --- | --- |
-/// | At the start | Installs the stored snapshot, unless `M` has applied as much |
+/// | At the start | Installs the stored snapshot, unless `M` has applied as much. Refuses `M` if the log has committed another term at its index |
 /// | `M` builds a snapshot, or one arrives | Stores it durably, before openraft purges the log or installs it |
 /// | openraft asks for the current snapshot | Reads the stored one. If that is corrupt, it has `M` build another |
 /// | Raft is shut down, or fails | Checks the snapshot and the log. If either is corrupt, it saves `M`, which may be the last copy. Before you exit, await the supervisor's end or [`Node::close`](crate::Node::close) |

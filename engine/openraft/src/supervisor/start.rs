@@ -17,6 +17,7 @@ use super::state::Shared;
 use crate::door::keeper::Keeper;
 use crate::door::storage::Storage;
 use crate::group::{Group, io_error};
+use crate::store_state::StoreState;
 
 /// The members probe a node about once a second.
 const TIME_TO_CALL: Duration = Duration::from_secs(2);
@@ -112,6 +113,18 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         let keeper = self.state().keeper.take();
         keeper.into_iter().for_each(Keeper::release);
     }
+
+    /// Turns a normal end into an error if the state machine was needed, and could not be saved.
+    pub(super) fn unless_dropped(&self, ended: io::Result<()>) -> io::Result<()> {
+        if ended.as_ref().err().is_none_or(is_removal) {
+            StoreState::of(&self.group.engine).dropped.check(self.group.id).map_err(io_error)?;
+        }
+        ended
+    }
+}
+
+fn is_removal(error: &io::Error) -> bool {
+    error.get_ref().and_then(|it| it.downcast_ref()) == Some(&Fault::Removed)
 }
 
 async fn result_of(ended: oneshot::Receiver<io::Result<()>>) -> io::Result<()> {
@@ -122,10 +135,7 @@ async fn result_of(ended: oneshot::Receiver<io::Result<()>>) -> io::Result<()> {
 
 /// A removal from the cluster is a normal end.
 pub(crate) fn watching(ended: oneshot::Receiver<io::Result<()>>) -> Watching {
-    let is_removal = |e: &io::Error| e.get_ref().and_then(|it| it.downcast_ref()) == Some(&Fault::Removed);
-    result_of(ended)
-        .map(move |result| result.or_else(|e| if is_removal(&e) { Ok(()) } else { Err(e) }))
-        .boxed()
+    result_of(ended).map(|result| result.or_else(|e| if is_removal(&e) { Ok(()) } else { Err(e) })).boxed()
 }
 
 /// Why a supervisor has ended before its Raft was ready.

@@ -139,7 +139,10 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                     continue;
                 }
                 _ => {
-                    let Err(e) = self.unless_failed(self.before_start()).await? else { return Ok(true) };
+                    let Err(e) = self.unless_failed(self.before_start()).await? else {
+                        StoreState::of(&self.group.engine).dropped.remove(self.group.id);
+                        return Ok(true);
+                    };
                     error = Some(e);
                     Obstacle::Failed
                 }

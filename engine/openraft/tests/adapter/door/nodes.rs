@@ -36,6 +36,7 @@ pub(super) struct Lines(Arc<Mutex<(Meta, Vec<String>)>>);
 /// The first snapshot after this line fails, and with it Raft.
 pub(super) const FAIL_ONCE: &str = "the next snapshot fails";
 pub(super) const FAIL_ALWAYS: &str = "every snapshot fails";
+pub(super) const PANIC: &str = "a snapshot panics";
 
 impl Lines {
     pub(super) fn has(&self, line: &str) -> bool {
@@ -65,6 +66,7 @@ impl Application for Lines {
     }
 
     async fn build(&self) -> io::Result<(Meta, Self::Data)> {
+        assert!(!self.has(PANIC), "{PANIC}");
         if self.0.lock().unwrap().1.pop_if(|line| line == FAIL_ONCE).is_some() {
             return Err(io::Error::other(FAIL_ONCE));
         } else if self.has(FAIL_ALWAYS) {

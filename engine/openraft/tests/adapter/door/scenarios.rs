@@ -15,7 +15,8 @@ use seawall_testkit::state_machine::StateMachine;
 use tokio::time::{sleep, timeout};
 
 use super::nodes::{
-    FAIL_ALWAYS, FAIL_ONCE, Lines, Link, Member, PATIENCE, config, eventually, members, open_store, write,
+    FAIL_ALWAYS, FAIL_ONCE, Lines, Link, Member, PANIC, PATIENCE, config, eventually, members, open_store,
+    write,
 };
 use super::{Builder, Types, confirm_leadership, read_snapshot};
 
@@ -387,18 +388,20 @@ async fn a_close_does_not_succeed_while_the_last_copy_waits_for_space() {
 
 #[tokio::test]
 async fn a_close_fails_if_the_last_copy_could_not_be_saved() {
-    let link = Link::default();
-    let disk = MemVfs::new();
-    let store = open_store(&disk, 1, Intent::NewCluster);
-    let cluster = [link.start_in(&store, 1, disk.clone(), Lines::default()).await.unwrap()];
-    cluster[0].raft.initialize(members(&[1])).await.unwrap();
-    write(&cluster, "a line in the log").await;
-    write(&cluster, FAIL_ALWAYS).await;
-    corrupt(&disk, b"a line in the log");
-    let [member] = cluster;
-    link.kill(member).await;
-    let closed = store.close(PATIENCE).await;
-    assert!(matches!(closed, Err(seawall::Error::Io { .. })), "{closed:?}");
+    for fault in [FAIL_ALWAYS, PANIC] {
+        let link = Link::default();
+        let disk = MemVfs::new();
+        let store = open_store(&disk, 1, Intent::NewCluster);
+        let cluster = [link.start_in(&store, 1, disk.clone(), Lines::default()).await.unwrap()];
+        cluster[0].raft.initialize(members(&[1])).await.unwrap();
+        write(&cluster, "a line in the log").await;
+        write(&cluster, fault).await;
+        corrupt(&disk, b"a line in the log");
+        let [member] = cluster;
+        link.kill(member).await;
+        let closed = store.close(PATIENCE).await;
+        assert!(matches!(closed, Err(seawall::Error::Io { .. })), "{fault}: {closed:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
