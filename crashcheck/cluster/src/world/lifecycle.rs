@@ -298,6 +298,13 @@ impl World {
         } else if self.guards.is_some() && self.env.percent(50) {
             self.set_guard(id, None);
         }
+        // A founder that has met no member had the only copy. With the automatic intent, the empty nodes then begin a cluster.
+        if self.env.config.launch == Launch::Auto
+            && self.acknowledged(self.group) > 1
+            && self.are_all_others_empty(id)
+        {
+            self.witnesses.note_wipe(id);
+        }
         tail::reconsider(&self.env);
         let config = &self.env.config;
         let bootstraps = config.framework == Framework::RaftRs && config.habits(id).always_bootstraps;
@@ -306,6 +313,14 @@ impl World {
         for placement in node.groups.values_mut().filter(|placement| !placement.is_new && !bootstraps) {
             placement.first_voters.clear();
         }
+    }
+
+    fn are_all_others_empty(&self, id: u64) -> bool {
+        let last = |other: u64| match self.stored(other, self.group) {
+            Some(status) => Some(status.last.index.0),
+            None => self.nodes[&other].durable.get(&self.group).copied(),
+        };
+        self.all().into_iter().filter(|other| *other != id).all(|other| last(other).is_some_and(|it| it <= 1))
     }
 
     /// Prepares the disk that a restore of the node's present state would give, with the application's own storage.

@@ -466,6 +466,8 @@ fn seeds_that_have_failed_pass() {
         (RaftRs, 27_011_136, "a founder is restored without its state, and all other snapshots are corrupt"),
         (RaftRs, 31_015_320, "a declared group runs before its node learns of a second lost store"),
         (RaftRs, 31_020_816, "only a backup without its first state has some entries"),
+        (RaftRs, 32_006_389, "a reverted sole voter compacts the start of its term before its first step"),
+        (RaftRs, 32_017_018, "a founder loses its disk before it has met a member"),
         (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
     ] {
         let mut plan = Plan::draw(framework, seed);
