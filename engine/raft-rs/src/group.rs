@@ -252,6 +252,7 @@ impl<V: Vfs> Group<V> {
     /// If the log does not have the entry.
     pub fn snapshot_writer(&self, applied: u64, conf: &ConfState) -> Result<SnapshotWriter<'_, V>> {
         let term = self.engine.term(self.id, Index(applied)).map_err(failed)?;
+        self.supervisor().inspect(|supervisor| supervisor.on_save_begun(applied));
         self.begin_snapshot(LogId { index: Index(applied), term }, conf)
     }
 
@@ -384,7 +385,10 @@ impl<V: Vfs> Group<V> {
     /// A reverted quorum elects a leader, which takes writes and crashes before its next step. Once those entries are compacted,
     /// only that record distinguishes them from the ones that a witness has under the same term.
     pub(crate) fn begin_leadership(&self, term: u64) {
-        let supervisor = self.held().supervisor.upgrade();
-        supervisor.inspect(|supervisor| supervisor.begin_leadership(term, 0));
+        self.supervisor().inspect(|supervisor| supervisor.begin_leadership(term, 0));
+    }
+
+    fn supervisor(&self) -> Option<Arc<Supervised>> {
+        self.held().supervisor.upgrade()
     }
 }

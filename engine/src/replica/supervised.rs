@@ -313,6 +313,11 @@ impl Supervised {
         lock(&self.state).core.observe_unsaved(index);
     }
 
+    /// Reports that the application has begun to save its state at this index.
+    pub fn on_save_begun(&self, index: u64) {
+        lock(&self.state).core.on_save_begun(index);
+    }
+
     /// Reports the running Raft's configuration. Touches the disk only to record that a member has left.
     pub fn observe_configuration(&self, configuration: Configuration) {
         let members = FxBuildHasher.hash_one((&configuration.voters, &configuration.learners));

@@ -23,6 +23,14 @@ impl Trouble {
 }
 
 impl GroupCore {
+    /// Raft was dropped between two steps, so only the snapshot that the application tries to save shows how far its state machine
+    /// has come. If that fails, it must be asked again.
+    pub(crate) fn on_save_begun(&mut self, index: u64) {
+        if self.raft.is_none() && self.kept_applied < Some(index) {
+            self.observe_unsaved(Some(index));
+        }
+    }
+
     /// Slow calls for copies can make a step's answers many seconds old, and the peer may have lost its own copy since. So the
     /// state machine is given up only in the next step, right after the probes.
     pub(super) fn should_give_up_saving(&self, trouble: &Trouble, damage: &Damage) -> bool {
@@ -58,7 +66,15 @@ impl GroupCore {
             None if !damage.has_snapshot() => trouble.is_held_by(u64::MAX, damage),
             None => trouble.is_held_by(applied, damage),
             Some(second) => {
-                let applied = if damage.has_snapshot() { applied } else { applied.max(self.commit) };
+                // The first snapshot may have failed unnoticed. A node without peers is about to give up, so it asks again.
+                let may_have_more = self.library.keeps_state_machine() && self.is_alone();
+                let applied = if damage.has_snapshot() {
+                    applied
+                } else if may_have_more {
+                    u64::MAX
+                } else {
+                    applied.max(self.commit)
+                };
                 self.seconds - second >= SAVE_RETRY_SECONDS && trouble.is_held_by(applied, damage)
             }
         };

@@ -267,6 +267,27 @@ fn a_state_machine_is_saved_if_no_log_has_the_entry() {
 }
 
 #[test]
+fn a_sole_voter_keeps_asking_for_the_last_copy_while_its_snapshots_fail() {
+    let mut sim = cluster(1);
+    sim.members[&1].snapshot(0);
+    sim.step(1);
+    // No step sees that the state machine has applied this entry.
+    sim.raw(1).propose(Vec::new(), command(3)).unwrap();
+    turn(&mut sim, 1);
+    sim.members[&1].flush();
+    let disk = disk_of(&sim, 1);
+    disk.zero(&disk.sectors_of(3, ".seg"));
+    let member = sim.members.get_mut(&1).unwrap();
+    member.raw = None;
+    for _ in 0..30 {
+        if matches!(member.supervisor.step(None, |_, _| None).unwrap(), Action::Snapshot) {
+            drop(member.group.snapshot_writer(member.state.applied, &member.state.conf).unwrap());
+        }
+    }
+    sim.check_service(0..4);
+}
+
+#[test]
 fn an_uncommitted_corrupt_entry_is_discarded_if_every_quorum_has_a_peer_that_lacks_it() {
     for (size, running, is_discarded) in [(2, 2, true), (3, 2, false), (4, 3, true), (5, 3, false)] {
         let mut sim = cluster(size);
