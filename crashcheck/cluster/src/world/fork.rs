@@ -196,6 +196,10 @@ impl World {
         let is_follower = |id: &u64| !abandoned.absent.contains(id) && !abandoned.volumes.contains_key(id);
         let has_writes =
             !self.holders_of_writes(start, self.all().into_iter().filter(is_follower)).is_empty();
+        // One that has no entry of it at all may even take the witness's log.
+        let is_untouched = |id: &u64| self.stored(*id, group).is_some_and(|it| it.last.index.0 <= start);
+        let untouched: Nodes = self.all().into_iter().filter(is_follower).filter(is_untouched).collect();
+        self.env.history(group, |history| history.outcasts.extend(untouched));
         if fork == Fork::RevertedFollower && self.env.percent(50) && has_writes {
             self.meet_only_the_follower(&abandoned).await;
         }

@@ -468,6 +468,8 @@ fn seeds_that_have_failed_pass() {
         (RaftRs, 31_020_816, "only a backup without its first state has some entries"),
         (RaftRs, 32_006_389, "a reverted sole voter compacts the start of its term before its first step"),
         (RaftRs, 32_017_018, "a founder loses its disk before it has met a member"),
+        (RaftRs, 34_005_480, "a sole voter's first snapshot of the last copy fails"),
+        (RaftRs, 34_010_449, "a follower that has waited through a fork takes the witness's log"),
         (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
     ] {
         let mut plan = Plan::draw(framework, seed);
