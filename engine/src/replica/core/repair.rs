@@ -249,7 +249,11 @@ impl Trouble {
             damage.first_entry().filter(|_| !damage.has_snapshot()).unwrap_or(0).max(self.snapshot);
         let is_source = move |peer: &Summary| peer.commit >= min_index && self.may_repair_from(peer);
         let ahead = self.peers().filter(move |peer| peer.admitted().is_none_or(is_source));
-        ahead.map(move |peer| Remedy::FetchSnapshot { peer: peer.node, min_index })
+        ahead.map(move |peer| {
+            // A founder may still have a snapshot of the old cluster, with which this node would follow the old membership.
+            let founded_at = peer.admitted().and_then(|it| it.founded_at).unwrap_or(0);
+            Remedy::FetchSnapshot { peer: peer.node, min_index: min_index.max(founded_at) }
+        })
     }
 }
 
