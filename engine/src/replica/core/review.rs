@@ -88,7 +88,15 @@ impl GroupCore {
     }
 
     /// Whether the peer has recorded a history id or a leadership that this node's own leader may be about to contradict.
-    pub(crate) fn should_await_history(&mut self, store: &StoreCore, own: &Summary, peer: &Summary) -> bool {
+    ///
+    /// `has_started` means that Raft was allowed to start in the last step. It may have followed a leader since, if the next is late.
+    pub(crate) fn should_await_history(
+        &mut self,
+        store: &StoreCore,
+        own: &Summary,
+        peer: &Summary,
+        has_started: bool,
+    ) -> bool {
         let knows_term = |summary: &Summary| {
             summary.leaderships().iter().any(|it| it.term == own.term && it.has_committed())
         };
@@ -96,7 +104,8 @@ impl GroupCore {
         let offers_id =
             own.history.is_none() && peer.history.is_some() && peer.greeting().is_some() && !is_related;
         let offers_leadership = peer.role == Role::Stopped && knows_term(peer) && !knows_term(own);
-        if !(offers_id || offers_leadership) || !self.is_running() || own.last < FIRST_ENTRY.0 {
+        let may_follow = self.is_running() || has_started;
+        if !(offers_id || offers_leadership) || !may_follow || own.last < FIRST_ENTRY.0 {
             self.waits.leader.take_if(|_| knows_term(own) && own.history.is_some());
             return false;
         }

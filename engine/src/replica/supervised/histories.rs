@@ -159,7 +159,8 @@ impl Supervised {
         if !may_be_foreign {
             self.check_for_earlier_replica(own, peer);
         }
-        if self.with(|core, store| core.should_await_history(store, own, peer)) {
+        let has_started = lock(&self.state).unattended.is_some();
+        if self.with(|core, store| core.should_await_history(store, own, peer, has_started)) {
             return Admission::Undecided;
         } else if may_be_foreign || self.replica.is_retracted() {
             return Admission::Admitted;
