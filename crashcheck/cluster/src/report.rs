@@ -85,6 +85,8 @@ pub enum Excuse {
     Unwitnessed,
     /// A node has been away for more terms than the others keep for it, and is refused. The run ends.
     TermForgotten,
+    /// The only member that had the history id was removed, and is added again with its data. The run ends.
+    HistoryIdRemoved,
     /// A call failed, or Raft stopped, on a node that had just learnt that its store is old.
     OldCopy,
     /// A damaged store refused to open, and the operator replaced it.

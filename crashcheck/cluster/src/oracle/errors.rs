@@ -113,7 +113,10 @@ impl Context {
     /// Such a node may have been the only one with the history id.
     fn has_left_in_first_term(&self, group: u64) -> bool {
         let stored = self.env.process(self.node).and_then(|process| process.stored(group));
-        !self.env.members(group).contains(self.node)
+        let memberships = self.env.history(group, |history| history.memberships_from(0));
+        let was_removed =
+            memberships.iter().skip_while(|it| !it.contains(self.node)).any(|it| !it.contains(self.node));
+        (was_removed || !self.env.members(group).contains(self.node))
             && stored.is_some_and(|status| {
                 Some(status.last.term.0) == self.env.history(group, |history| history.term(2))
             })
@@ -191,7 +194,12 @@ impl Context {
             }
             End::Fault(Fault::OtherHistory) if self.is_outcast(group) || self.is_reverted(group) => {}
             End::Fault(Fault::OtherHistory) if self.has_left_in_first_term(group) => {
-                self.env.count(Event::RemovedNodeStopped)
+                self.env.count(Event::RemovedNodeStopped);
+                if self.env.members(group).contains(self.node) {
+                    self.env
+                        .excuse(Excuse::HistoryIdRemoved, format_args!("node {} is added again", self.node));
+                    self.env.end();
+                }
             }
             // It may have left before any other member had a supervisor to take its history id. They then choose another.
             End::Fault(fault @ Fault::OtherHistory) if !self.env.members(group).contains(self.node) => {

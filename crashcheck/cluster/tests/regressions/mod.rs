@@ -470,6 +470,13 @@ fn seeds_that_have_failed_pass() {
         (RaftRs, 32_017_018, "a founder loses its disk before it has met a member"),
         (RaftRs, 34_005_480, "a sole voter's first snapshot of the last copy fails"),
         (RaftRs, 34_010_449, "a follower that has waited through a fork takes the witness's log"),
+        (Openraft09, 33_010_445, "the only member with the history id is removed, and added again"),
+        (
+            RaftRs,
+            35_020_169,
+            "an old group's member returns before a new replica's first step since its start",
+        ),
+        (Openraft010, 33_002_936, "a corrupt snapshot is repaired from a founder that has the old cluster's"),
         (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
     ] {
         let mut plan = Plan::draw(framework, seed);
