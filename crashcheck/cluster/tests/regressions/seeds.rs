@@ -1,0 +1,87 @@
+//! The seeds that have failed. They depend on the timing of a whole run, so find new ones when the generator changes.
+
+use seawall_cluster::Framework::{self, Openraft09, Openraft010, RaftRs};
+use seawall_cluster::{Plan, run};
+
+use crate::assert_passed;
+
+/// The lower seeds need a prompt scrub.
+const FIRST_WITH_LATE_SCRUB: u64 = 240_000;
+
+/// Each seed, and what happens in its run.
+const SEEDS: &[(Framework, u64, &str)] = &[
+    (Openraft010, 21569, "a snapshot is damaged just after it was saved"),
+    (Openraft010, 50182, "a snapshot is damaged just after it was saved"),
+    (RaftRs, 50247, "a manifest cannot be opened during a repair"),
+    (Openraft09, 202_343, "a manifest cannot be opened when the membership is read"),
+    (Openraft09, 10308, "the log leaves no room for the first snapshot"),
+    (RaftRs, 200_124, "the store fails between an external snapshot and its applied index"),
+    (Openraft09, 200_354, "the old frames of a recycled segment look like a cut write"),
+    (RaftRs, 1_101_624, "an external snapshot is beyond the end of a corrupt log"),
+    (RaftRs, 906_515, "a single node gives up before the corruption of its snapshot is found"),
+    (Openraft010, 700_208, "a leader that cannot apply waits for its snapshot, next to intact peers"),
+    (Openraft09, 700_192, "a peer has only the first of the corrupt entries that a state machine holds"),
+    (Openraft010, 600_670, "the last copy is an own snapshot beyond the end of its log"),
+    (Openraft010, 1_300_187, "only the running nodes know the term of a corrupt entry"),
+    (
+        Openraft09,
+        1_323_613,
+        "a node that cannot apply waits for its snapshot, next to a peer with later damage",
+    ),
+    (Openraft09, 1_400_099, "damage cuts the commit index of an unsupervised leader with another id"),
+    (Openraft010, 1_402_659, "a node cuts a write before it has a supervisor, and stays in doubt"),
+    (Openraft010, 1_403_785, "a single node cuts the entry that added its first peer"),
+    (RaftRs, 1_408_597, "a single node's durable state machine is older than its corrupt snapshot"),
+    (RaftRs, 1_326_082, "all snapshots are corrupt, and one node has an older durable state machine"),
+    (RaftRs, 1_430_016, "a restore drops the record that holds the state machine"),
+    (RaftRs, 1_430_116, "a restore drops the configuration of an external snapshot"),
+    (Openraft010, 1_431_576, "a store is restored without the application's own snapshot"),
+    (Openraft010, 1_500_009, "each append that does not fit puts off the next snapshot"),
+    (Openraft09, 501_077, "slow calls prolong the wait after a cut"),
+    (Openraft010, 251_375, "a crashed node follows the growing log of a peer without a supervisor"),
+    (Openraft010, 251_542, "only a corrupt snapshot shows that an entry is committed"),
+    (Openraft09, 302_439, "`prepare` meets a lack of file descriptors"),
+    (Openraft010, 301_391, "a replacement follows the growing log of a peer that has started meanwhile"),
+    (RaftRs, 296_601, "a node that is catching up retains the last copy of an entry"),
+    (Openraft09, 265_590, "a full leader whose store has another id resumes its term at each restart"),
+    (RaftRs, 2_504_163, "an old group's member returns before the new one has recorded its history id"),
+    (Openraft010, 2_600_425, "a replacement catches up in the step that introduces it"),
+    (Openraft09, 2_600_568, "the supervisor's records leave no space for a vote"),
+    (RaftRs, 2_801_612, "the only member with the history id is removed"),
+    (RaftRs, 2_803_466, "a group that has had no leader is restored without its first state"),
+    (RaftRs, 221_397, "both copies of a vote in the active segment are damaged"),
+    (Openraft010, 9_300_254, "a crashed node cannot fetch the entries that its leader has counted"),
+    (RaftRs, 11_004_051, "a removed node meets a peer that has yet to read its membership"),
+    (RaftRs, 11_106_882, "peers that have forgotten an entry let a node truncate what it has applied"),
+    (RaftRs, 11_108_976, "the last intact snapshot is in the store of an application that keeps its own"),
+    (Openraft09, 11_201_075, "a kept Raft with its own snapshots waits for space"),
+    (Openraft010, 20_000_691, "a member lags by ten terms before it has a supervisor"),
+    (Openraft010, 20_000_719, "a kept Raft purges the end of a term before the next step"),
+    (Openraft09, 21_000_767, "the peers lose their copies during a step that slow calls prolong"),
+    (RaftRs, 23_001_959, "the leader of a fork crashes before its next step, and its entries are compacted"),
+    (RaftRs, 25_007_747, "the only holder of a cut write has it corrupt, and then leaves for good"),
+    (Openraft010, 24_003_246, "a corrupt leader commits a removal that no node can apply"),
+    (RaftRs, 25_009_329, "a witness goes on with a follower that has no write of the fork"),
+    (RaftRs, 25_010_679, "a wiped follower has taken writes, but not yet its new history id"),
+    (RaftRs, 26_006_979, "a reverted follower has taken writes, but not yet its leader's id"),
+    (RaftRs, 27_011_136, "a founder is restored without its state, and all other snapshots are corrupt"),
+    (RaftRs, 31_015_320, "a declared group runs before its node learns of a second lost store"),
+    (RaftRs, 31_020_816, "only a backup without its first state has some entries"),
+    (RaftRs, 32_006_389, "a reverted sole voter compacts the start of its term before its first step"),
+    (RaftRs, 32_017_018, "a founder loses its disk before it has met a member"),
+    (RaftRs, 34_005_480, "a sole voter's first snapshot of the last copy fails"),
+    (RaftRs, 34_010_449, "a follower that has waited through a fork takes the witness's log"),
+    (Openraft09, 33_010_445, "the only member with the history id is removed, and added again"),
+    (RaftRs, 35_020_169, "an old group's member returns before a new replica's first step since its start"),
+    (Openraft010, 33_002_936, "a corrupt snapshot is repaired from a founder that has the old cluster's"),
+    (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
+];
+
+#[test]
+fn seeds_that_have_failed_pass() {
+    for &(framework, seed, what) in SEEDS {
+        let mut plan = Plan::draw(framework, seed);
+        plan.config.scrubs_late &= seed >= FIRST_WITH_LATE_SCRUB;
+        assert_passed(&run(&plan, false), &format!("{framework}, seed {seed}: {what}"));
+    }
+}
