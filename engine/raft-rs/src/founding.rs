@@ -11,6 +11,7 @@
 //! - No peer gets these entries, or a snapshot from before the founding entry. A joiner therefore has either all of the
 //!   founder's data, or no configuration with which it could campaign.
 
+use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +22,7 @@ use seawall::vfs::os::OsVfs;
 use seawall::{Engine, Error, Founding, GroupId, Outcome, SalvageReport, SnapshotOwner, Vote, WriteBatch};
 
 use crate::conf_change;
-use crate::convert::{from_vec, stored};
+use crate::convert::{EMPTY_ENTRY_LEN, from_vec, stored};
 use crate::group::Group;
 use crate::records::{APPLIED, Applied, FOUNDED, INSTALLING};
 use crate::writer::check_durable;
@@ -123,6 +124,19 @@ impl<V: Vfs> Group<V> {
             }
         }
         entries
+    }
+
+    /// Whether this may be the last of the empty entries with which a founding has replaced a lost end. Its term is a guess.
+    pub(crate) fn may_be_made_up(&self, index: u64) -> raft::Result<bool> {
+        if index + 1 != self.founded_at {
+            return Ok(false);
+        }
+        let mut has_data = false;
+        self.scan_intact(index..=index, |entry| {
+            has_data = entry.data.len() > EMPTY_ENTRY_LEN;
+            ControlFlow::Break(())
+        })?;
+        Ok(!has_data)
     }
 
     /// Deletes the founding's record once the old log is compacted. A store that has records cannot always

@@ -5,7 +5,7 @@
 //! No lock that `serve` needs is held during a call to a peer, so two nodes can call each other at the same time.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use seawall::GroupStatus;
@@ -72,8 +72,8 @@ pub struct Supervisor<V: Vfs = OsVfs> {
     group: Group<V>,
     node: u64,
     seeds: Vec<u64>,
-    /// Set if the store is that of another member. Peers must not see it under this id, or they would distrust both stores.
-    wrong_node: Option<Fault>,
+    /// See [`Self::wrong_node`]. It is empty until the log has been read whole.
+    wrong_node: OnceLock<Option<Fault>>,
 }
 
 /// What peers have asked for.
@@ -117,20 +117,31 @@ impl<V: Vfs> Supervisor<V> {
         core.observe_unsaved(
             group.resumed.as_ref().map(|(applied, _)| *applied).filter(|applied| *applied > 0),
         );
-        Self {
+        let supervisor = Self {
             progress: Mutex::default(),
             requests: Mutex::default(),
             core,
             group: group.clone(),
             node,
             seeds: Vec::new(),
-            // If the log cannot be read, `Group::start` asks again.
-            wrong_node: group
-                .other_owner(node)
-                .ok()
-                .flatten()
-                .map(|stored| Fault::WrongNode { node, stored }),
+            wrong_node: OnceLock::new(),
+        };
+        // After an error, each step asks again.
+        drop(supervisor.wrong_node());
+        supervisor
+    }
+
+    /// The fault if the store is that of another member. Peers must not see it under this id, or they would distrust both stores.
+    fn wrong_node(&self) -> raft::Result<Option<Fault>> {
+        if let Some(known) = self.wrong_node.get() {
+            return Ok(known.clone());
         }
+        let fault = match self.group.other_owner(self.node) {
+            // Corruption may hide that member, but its repair needs the peers. `before_start` asks again.
+            Ok(None) | Err(_) if !self.group.lost().is_empty() => return Ok(None),
+            owner => owner?.map(|stored| Fault::WrongNode { node: self.node, stored }),
+        };
+        Ok(self.wrong_node.get_or_init(|| fault).clone())
     }
 
     /// Adds nodes to call besides the stored members. Without them, an empty replacement waits until a member calls it.
@@ -259,8 +270,10 @@ impl<V: Vfs> Supervisor<V> {
     }
 
     fn step_in(&self, raft: Option<Running>, session: Session<'_, V>) -> Result<Action, Fault> {
-        if let Some(fault) = &self.wrong_node {
-            return Err(fault.clone());
+        match self.wrong_node() {
+            Ok(None) => {}
+            Ok(Some(fault)) => return Err(fault),
+            Err(error) => return self.core.check().map(|()| Action::Wait(Wait::Failed(error))),
         }
         let progress = &mut *self.progress();
         progress.has_run |= raft.is_some();
@@ -291,7 +304,8 @@ impl<V: Vfs> Supervisor<V> {
     /// A node that sends messages but answers no call is taken to have no supervisor yet, and is admitted after three steps.
     #[must_use]
     pub fn admits(&self, from: u64) -> bool {
-        self.wrong_node.is_none() && self.core.admits(from, self.group.founded_at == 0)
+        self.wrong_node.get().is_none_or(Option::is_none)
+            && self.core.admits(from, self.group.founded_at == 0)
     }
 
     /// The peers that run an earlier release, or have no supervisor. They are admitted without a proof of their history, so
@@ -412,6 +426,9 @@ impl<V: Vfs> Supervisor<V> {
     }
 
     fn before_start(&self, progress: &Progress) -> raft::Result<()> {
+        if let Some(fault) = self.wrong_node()? {
+            return Err(std::io::Error::other(fault).into());
+        }
         let may_have_lost_end = !progress.has_run && self.core.was_in_doubt();
         self.group.check_external_state(may_have_lost_end).inspect_err(|_| self.core.compare_again())?;
         // A snapshot that has repaired the group may be newer than its term. Raft would then acknowledge the snapshot's index

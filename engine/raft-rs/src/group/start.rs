@@ -150,8 +150,7 @@ impl<V: Vfs> Group<V> {
 
     /// Raft takes the log's entry at the applied index for committed, and so would never replace it.
     fn check_term(&self, applied: u64, term: u64) -> Result<()> {
-        // If the log had lost its end, the founding has made up the entries before its own, and their terms.
-        if applied == 0 || applied + 1 == self.founded_at {
+        if applied == 0 || self.may_be_made_up(applied)? {
             return Ok(());
         }
         let stored = self.term(applied)?;

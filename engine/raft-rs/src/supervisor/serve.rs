@@ -57,8 +57,10 @@ impl<V: Vfs> Supervisor<V> {
     fn reply(&self, request: &[u8], min_entries: usize) -> io::Result<Vec<u8>> {
         let malformed = || io::Error::new(io::ErrorKind::InvalidData, "it is malformed: check the transport");
         let (peer, request) = Request::decode(request).ok_or_else(malformed)?;
-        if let Some(fault) = &self.wrong_node {
-            return Err(io::Error::other(fault.clone()));
+        match self.wrong_node.get() {
+            Some(Some(fault)) => return Err(io::Error::other(fault.clone())),
+            None if self.group.lost().is_empty() => return Err(io::Error::other("the log is not read yet")),
+            _ => {}
         }
         self.group.status().map_err(io::Error::other)?;
         let (summary, is_admitted) = self.core.on_request(&peer)?;

@@ -6,8 +6,11 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChange, EntryType, SnapshotMetadata};
 use seawall::Founding;
+use seawall::replica::Fault;
+use seawall::vfs::mem::CallKind;
 use seawall_raft::{Action, ExternalSnapshots, StateMachine, Supervisor, UsageError, Wait};
 use seawall_raft::{engine_error, found_in, is_recoverable, usage_error};
+use seawall_testkit::faults::{EMFILE, Inject};
 use seawall_testkit::fixtures::corrupt_each_file;
 use tracing::span;
 
@@ -241,16 +244,34 @@ fn the_store_of_another_member_is_refused() {
     start(&group, &mut Machine::default()).unwrap();
 }
 
-#[test]
-fn the_store_of_a_member_that_was_added_later_is_refused() {
-    let group = Group::open(&open(&created()), 1).unwrap();
+/// The store of node 1, whose log adds that node to a group of node 2.
+fn store_of_a_later_member(vfs: &MemVfs) -> Group<MemVfs> {
+    let group = Group::open(&open(vfs), 1).unwrap();
     group.bootstrap(&ConfState::from(([2], [])), b"").unwrap();
     let mut change = entry(1, 2);
     change.set_entry_type(EntryType::EntryConfChange);
     change.data = ConfChange { node_id: 1, ..ConfChange::default() }.write_to_bytes().unwrap().into();
     submit_entries(&group, &[change]).unwrap().wait().unwrap();
+    group
+}
+
+#[test]
+fn a_log_that_cannot_be_read_does_not_pass_for_the_nodes_own() {
+    let vfs = created();
+    let group = store_of_a_later_member(&vfs);
+    vfs.fail(EMFILE, |call| call.kind == CallKind::Open);
+    let supervisor = Supervisor::new(&group, 2);
+    let no_call = |_, _: &[u8]| panic!("a peer is called");
+    assert!(matches!(supervisor.step(None, no_call), Ok(Action::Wait(Wait::Failed(_)))));
+    vfs.fail(EMFILE, |_| false);
+    assert_eq!(supervisor.step(None, no_call).err(), Some(Fault::WrongNode { node: 2, stored: 1 }));
+}
+
+#[test]
+fn the_store_of_a_member_that_was_added_later_is_refused() {
+    let group = store_of_a_later_member(&created());
     let stepped = Supervisor::new(&group, 2).step(None, |_, _| None);
-    assert_eq!(stepped.err(), Some(seawall::replica::Fault::WrongNode { node: 2, stored: 1 }));
+    assert_eq!(stepped.err(), Some(Fault::WrongNode { node: 2, stored: 1 }));
     let logger = slog::Logger::root(slog::Discard, slog::o!());
     let error = group.start(&Config::new(2), &mut Machine::default(), &logger).err().unwrap();
     assert!(matches!(engine_error(&error), Some(seawall::Error::WrongIdentity { .. })), "{error}");
@@ -269,6 +290,18 @@ fn a_state_machine_of_another_history_is_refused() {
             assert_eq!(started.is_ok(), !is_refused);
         }
     }
+}
+
+#[test]
+fn a_founder_refuses_a_state_machine_of_another_history_at_the_end_of_the_old_log() {
+    let old = Store { stored: 0, snapshot: 2, is_external: false, log_end: 4 }.write();
+    let founded = MemVfs::new();
+    founded.track();
+    found_in(&Founding::of_vfs(old, 2).unwrap().accept_loss(), &founded, 1, &[1]).unwrap();
+    let group = after_power_loss(&founded);
+    let error = start(&group, &mut Machine { applied: 4, term: Some(2), loaded: None }).err().unwrap();
+    assert!(matches!(usage_error(&error), Some(UsageError::StateMachineDiverged { .. })), "{error}");
+    start(&group, &mut Machine { applied: 4, term: Some(1), loaded: None }).unwrap();
 }
 
 #[test]
