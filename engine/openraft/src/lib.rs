@@ -40,8 +40,8 @@
 mod blocking;
 mod codec;
 mod door;
-mod dropped;
 mod entries;
+mod failed_saves;
 mod found;
 mod group;
 mod overlap;
@@ -185,7 +185,7 @@ impl<V: Vfs> Node<V> {
                 std::thread::sleep(Duration::from_millis(1));
             };
             // While a handle remains, a state machine may still be waiting for space.
-            if is_closed { state.dropped.check_all().map(|()| true) } else { Ok(false) }
+            if is_closed { state.failed_saves.check_all().map(|()| true) } else { Ok(false) }
         };
         tokio::task::spawn_blocking(close).await.unwrap_or(Err(Error::Closed))
     }

@@ -7,7 +7,7 @@ use seawall::replica::supervised::{adapter_state, raw};
 use seawall::vfs::Vfs;
 use tokio::sync::Semaphore;
 
-use crate::dropped::Dropped;
+use crate::failed_saves::FailedSaves;
 use crate::unsaved::Slots;
 
 const THREADS_PER_LANE: usize = 16;
@@ -21,7 +21,7 @@ pub(crate) struct StoreState {
     /// Each call of `Node::close` holds a clone while it waits.
     pub(crate) closing: Arc<()>,
     pub(crate) unsaved: Slots,
-    pub(crate) dropped: Dropped,
+    pub(crate) failed_saves: FailedSaves,
 }
 
 impl Default for StoreState {
@@ -31,7 +31,7 @@ impl Default for StoreState {
             catch_ups: Arc::new(Semaphore::new(MAX_CATCH_UPS)),
             closing: Arc::default(),
             unsaved: Slots::default(),
-            dropped: Dropped::default(),
+            failed_saves: FailedSaves::default(),
         }
     }
 }

@@ -132,7 +132,7 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
         let _active = self.0.activity.read().await;
         let ended = self.with_probes(&call, Box::pin(self.0.keep_running(config, start, &call))).await;
         Box::pin(self.end()).await;
-        self.0.unless_dropped(ended)
+        self.0.unless_save_failed(ended)
     }
 
     /// For an application that keeps its `Raft`: repairs the store and lets a replacement catch up. Call it before you load the
@@ -200,7 +200,7 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
             }
             _ => Err(io::Error::other(Fault::MustRestart { lost })),
         });
-        self.0.unless_dropped(ended)
+        self.0.unless_save_failed(ended)
     }
 
     /// Shuts Raft down for good, and waits until the supervisor has ended. Keep answering the peers meanwhile.

@@ -3,7 +3,7 @@
 //! Raft may be shut down, or fail, before anything has found that the snapshot or the log is corrupt. The state machine
 //! is then the last copy on this node. So the wrapper passes it to a task of its own, the keeper, which reads both first.
 //!
-//! Once a state machine is needed, it counts as [dropped](crate::dropped) until it is saved. So no failure can pass for a success.
+//! Once a state machine is needed, its save counts as [failed](crate::failed_saves) until it is done. So no failure can pass for a success.
 
 use std::io;
 use std::sync::Arc;
@@ -78,17 +78,17 @@ async fn save_if_corrupt<T: Calls<M>, M, V: Vfs>(machine: Option<M>, storage: &S
         None if is_readable => return,
         None => tracing::warn!(group, "saving the state machine, because the store could not be checked"),
     }
-    let dropped = &StoreState::of(&log.engine).dropped;
-    dropped.insert(log.id, "it was interrupted in a change or a snapshot");
+    let failed = &StoreState::of(&log.engine).failed_saves;
+    failed.insert(log.id, "it was interrupted in a change or a snapshot");
     if let Some(mut machine) = machine {
         match save::<T, M, V>(&mut machine, storage, order).await {
-            Ok(()) => dropped.remove(log.id),
-            Err(error) => dropped.insert(log.id, error),
+            Ok(()) => failed.remove(log.id),
+            Err(error) => failed.insert(log.id, error),
         }
     }
     // The application has removed the group.
     if log.status().is_err() {
-        dropped.remove(log.id);
+        failed.remove(log.id);
     }
 }
 

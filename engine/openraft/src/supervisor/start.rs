@@ -115,9 +115,9 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
     }
 
     /// Turns a normal end into an error if the state machine was needed, and could not be saved.
-    pub(super) fn unless_dropped(&self, ended: io::Result<()>) -> io::Result<()> {
+    pub(super) fn unless_save_failed(&self, ended: io::Result<()>) -> io::Result<()> {
         if ended.as_ref().err().is_none_or(is_removal) {
-            StoreState::of(&self.group.engine).dropped.check(self.group.id).map_err(io_error)?;
+            StoreState::of(&self.group.engine).failed_saves.check(self.group.id).map_err(io_error)?;
         }
         ended
     }

@@ -140,7 +140,10 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                 }
                 _ => {
                     let Err(e) = self.unless_failed(self.before_start()).await? else {
-                        StoreState::of(&self.group.engine).dropped.remove(self.group.id);
+                        // A replay starts before the repair.
+                        if !self.core.is_replaying() {
+                            StoreState::of(&self.group.engine).failed_saves.remove(self.group.id);
+                        }
                         return Ok(true);
                     };
                     error = Some(e);

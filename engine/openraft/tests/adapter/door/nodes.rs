@@ -233,7 +233,19 @@ impl Link {
         disk: MemVfs,
         first_members: &[u64],
     ) -> io::Result<Member> {
-        let builder = Builder::<Types, _>::in_store(&open_store(&disk, id, intent), 1, id);
+        self.supervise_in(&open_store(&disk, id, intent), lines, id, disk, first_members).await
+    }
+
+    /// Starts a node with a supervisor on an open store.
+    pub(super) async fn supervise_in(
+        &self,
+        store: &Node<MemVfs>,
+        lines: Lines,
+        id: u64,
+        disk: MemVfs,
+        first_members: &[u64],
+    ) -> io::Result<Member> {
+        let builder = Builder::<Types, _>::in_store(store, 1, id);
         let supervisor: Supervisor<Raft, _> =
             builder.first_members(members(first_members)).supervise(|token| token)?;
         self.routes().insert(id, Route { supervisor: Some(supervisor.clone()), ..Route::default() });

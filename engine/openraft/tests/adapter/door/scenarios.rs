@@ -95,12 +95,18 @@ async fn raft_shutdown_saves_a_state_machine_that_is_the_last_copy() {
     }
 }
 
+/// A single node whose state machine is the last copy, and fails to build a snapshot as `fault` says.
+async fn failing_last_copy(link: &Link, fault: &str) -> Member {
+    let member = compacted(link).await;
+    member.raft.client_write(fault.into()).await.unwrap();
+    corrupt_snapshot(&member.disk);
+    member
+}
+
 #[tokio::test(start_paused = true)]
 async fn one_failed_snapshot_does_not_cost_the_last_copy() {
     let link = Link::default();
-    let mut member = compacted(&link).await;
-    member.raft.client_write(FAIL_ONCE.into()).await.unwrap();
-    corrupt_snapshot(&member.disk);
+    let mut member = failing_last_copy(&link, FAIL_ONCE).await;
     member.raft.shutdown().await.unwrap();
     member.end().await.unwrap();
     assert_restarts_whole(&link, member.disk.copy()).await;
@@ -109,20 +115,40 @@ async fn one_failed_snapshot_does_not_cost_the_last_copy() {
 #[tokio::test(start_paused = true)]
 async fn a_shutdown_that_cannot_save_the_last_copy_fails() {
     let link = Link::default();
-    let mut member = compacted(&link).await;
-    member.raft.client_write(FAIL_ALWAYS.into()).await.unwrap();
-    corrupt_snapshot(&member.disk);
+    let mut member = failing_last_copy(&link, FAIL_ALWAYS).await;
     member.raft.shutdown().await.unwrap();
     let error = member.end().await.unwrap_err();
     assert!(error.to_string().contains(FAIL_ALWAYS), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_repair_from_the_peers_makes_up_for_a_failed_save() {
+    let link = Link::default();
+    let disk = MemVfs::new();
+    let store = open_store(&disk, 3, Intent::Auto);
+    let start = || link.supervise_in(&store, Lines::default(), 3, disk.clone(), &ALL);
+    let others = try_join_all([1, 2].map(|id| link.start(id, MemVfs::new(), &ALL)));
+    let (others, member) = tokio::try_join!(others, start()).unwrap();
+    let mut cluster = Vec::from_iter(others.into_iter().chain([member]));
+    write(&cluster, "a line in the log").await;
+    write(&cluster, FAIL_ALWAYS).await;
+    let mut member = cluster.remove(2);
+    eventually("the line is applied", || member.lines.has(FAIL_ALWAYS)).await;
+    corrupt(&disk, b"a line in the log");
+    member.raft.shutdown().await.unwrap();
+    member.end().await.unwrap_err();
+    link.kill(member).await;
+
+    let mut member = start().await.unwrap();
+    eventually("the line is applied", || member.lines.has("a line in the log")).await;
+    member.raft.shutdown().await.unwrap();
+    member.end().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_raft_that_fails_saves_a_state_machine_that_is_the_last_copy() {
     let link = Link::default();
-    let mut member = compacted(&link).await;
-    member.raft.client_write(FAIL_ONCE.into()).await.unwrap();
-    corrupt_snapshot(&member.disk);
+    let mut member = failing_last_copy(&link, FAIL_ONCE).await;
     member.raft.trigger().snapshot().await.unwrap();
     member.end().await.unwrap_err();
     assert_restarts_whole(&link, member.disk.copy()).await;
@@ -424,9 +450,15 @@ async fn a_replacement_refuses_a_state_machine_of_another_history() {
     link.kill(cluster.remove(2)).await;
     write(&cluster, "second").await;
 
-    let refused = link.start_with(other[0].lines.clone(), Intent::Auto, 3, MemVfs::new(), &ALL).await;
+    let disk = MemVfs::new();
+    let refused = link.start_with(other[0].lines.clone(), Intent::Auto, 3, disk.clone(), &ALL).await;
     let error = refused.err().expect("the state machine is accepted");
     assert!(error.to_string().contains("another history"), "{error}");
+    // The error advises an empty state machine.
+    let emptied = link.start(3, disk.copy(), &ALL).await.unwrap();
+    eventually("the line is applied", || emptied.lines.has("second")).await;
+    assert!(!emptied.lines.has("another cluster's line"));
+    link.kill(emptied).await;
     let replaced = link.start_with(own, Intent::Auto, 3, MemVfs::new(), &ALL).await.unwrap();
     eventually("the line is applied", || replaced.lines.has("second")).await;
 }

@@ -11,9 +11,9 @@ use seawall::{Error, GroupId, Result};
 
 /// Each such group, and why it was not saved.
 #[derive(Default)]
-pub(crate) struct Dropped(Mutex<BTreeMap<GroupId, String>>);
+pub(crate) struct FailedSaves(Mutex<BTreeMap<GroupId, String>>);
 
-impl Dropped {
+impl FailedSaves {
     fn causes(&self) -> MutexGuard<'_, BTreeMap<GroupId, String>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
