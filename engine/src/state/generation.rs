@@ -12,19 +12,23 @@ const SUPERVISOR_PREFIX: &[u8] = b"seawall/history";
 const CURRENT: u8 = 0;
 const STALE: u8 = 1;
 const DECLARED: u8 = 2;
+const HAD_EARLIER_REPLICA: u8 = 1;
 
-/// The generation of the store that a group has last seen. It is stored as eight little-endian bytes and one for the state.
+/// The generation of the store that a group has last seen. It is stored as eight little-endian bytes, one for the state, and
+/// one more if it had an earlier replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Generation {
     pub number: u64,
     pub is_stale: bool,
     /// It is current only because the application has declared it new.
     pub is_declared: bool,
+    /// It must catch up, and not pass for new, because a peer has seen its node with another replica.
+    pub had_earlier_replica: bool,
 }
 
 impl Generation {
     pub(crate) fn new(number: u64, is_stale: bool) -> Self {
-        Self { number, is_stale, is_declared: false }
+        Self { number, is_stale, ..Self::default() }
     }
 
     pub(crate) fn is_current(self, of_store: u64) -> bool {
@@ -37,15 +41,18 @@ impl Generation {
             Self { is_declared: true, .. } => DECLARED,
             _ => CURRENT,
         };
-        [&self.number.to_le_bytes()[..], &[state]].concat()
+        let mut bytes = [&self.number.to_le_bytes()[..], &[state]].concat();
+        bytes.extend(self.had_earlier_replica.then_some(HAD_EARLIER_REPLICA));
+        bytes
     }
 
     pub(crate) fn decode(record: Option<&[u8]>) -> Self {
         match record.and_then(<[u8]>::split_first_chunk) {
             Some((number, state)) => Self {
                 number: u64::from_le_bytes(*number),
-                is_stale: !matches!(state, [CURRENT | DECLARED]),
+                is_stale: !matches!(state, [CURRENT | DECLARED] | [CURRENT, HAD_EARLIER_REPLICA]),
                 is_declared: state == [DECLARED],
+                had_earlier_replica: matches!(state, [_, HAD_EARLIER_REPLICA]),
             },
             None => Self::default(),
         }

@@ -51,6 +51,33 @@ fn a_node_that_has_forgotten_a_write_does_not_elect_one_that_missed_it() {
     }
 }
 
+/// The seed decides whether the application declares the new replica new.
+#[test]
+fn a_replica_that_has_met_a_witness_of_an_earlier_one_does_not_start_alone() {
+    let steps = [
+        PAUSE,
+        WRITE,
+        PAUSE,
+        PAUSE,
+        Step::DeleteReplica(Who::Follower(1)),
+        stop(Who::Leader, 16_000),
+        PAUSE,
+        Step::Partition(node(1)),
+        Step::Partition(node(2)),
+        stop(Who::All, 200),
+        PAUSE,
+        PAUSE,
+        Step::Reconnect,
+    ];
+    for seed in 0..6 {
+        let configure = |config: &mut Config| {
+            launch(Launch::Auto)(config);
+            config.seed = seed;
+        };
+        check_on(FRAMEWORKS, 3, configure, &steps, Event::ReplicaRecreated);
+    }
+}
+
 #[test]
 fn a_young_group_that_is_declared_new_again_catches_up() {
     let steps = forget_a_write(Step::LoseDiskAndVouch(Who::Follower(1)));

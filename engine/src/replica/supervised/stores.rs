@@ -174,8 +174,13 @@ impl Supervised {
             return;
         }
         let number = facts.store_generation;
-        let is_declared = !facts.is_stale() && self.is_declared(facts.generation);
-        let wanted = Generation { number, is_stale: facts.is_stale(), is_declared };
+        // A group that is in a peer's list cannot pass for new anyway.
+        let had_earlier_replica = facts.must_catch_up()
+            && self.with(|core, store| {
+                core.had_earlier_replica && !store.registry.is_listed(self.replica.log.0)
+            });
+        let is_declared = !facts.is_stale() && !had_earlier_replica && self.is_declared(facts.generation);
+        let wanted = Generation { number, is_stale: facts.is_stale(), is_declared, had_earlier_replica };
         if facts.generation != wanted && self.submit_record(GENERATION_KEY, wanted.encode()) {
             // A replacement has generation 0 until it meets a peer that remembers the lost store.
             if number > 0 || facts.is_stale() {
@@ -299,7 +304,11 @@ mod tests {
         let generation = Generation::decode(Some(&[2, 0, 0, 0, 0, 0, 0, 0, 1]));
         assert_eq!(generation, Generation::new(2, true));
         let declared = Generation::decode(Some(&[2, 0, 0, 0, 0, 0, 0, 0, 2]));
-        assert_eq!(declared, Generation { number: 2, is_stale: false, is_declared: true });
+        assert_eq!(declared, Generation { is_declared: true, ..Generation::new(2, false) });
+        for is_stale in [false, true] {
+            let seen = Generation::decode(Some(&[2, 0, 0, 0, 0, 0, 0, 0, is_stale.into(), 1]));
+            assert_eq!(seen, Generation { had_earlier_replica: true, ..Generation::new(2, is_stale) });
+        }
         assert_eq!(leaderships::decode(&[9, 2, 1, 7]), [Leadership { index: 9, term: 2, leader: 1, id: 7 }]);
         assert_eq!(sightings::decode(5, &[5, 2, 7, 9]), [Sighting { node: 2, replica: 7, member_at: 9 }]);
         assert_eq!(sightings::decode(6, &[5, 2, 7, 9]), []);
