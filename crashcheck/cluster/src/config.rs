@@ -192,6 +192,8 @@ pub struct Config {
     pub may_lose_quorum: bool,
     /// Whether the scrub finds nothing until some time after the faults have ended, as in a large store.
     pub scrubs_late: bool,
+    /// Whether raft-rs nodes with an even id use `Group::start` instead of the calls that preceded it.
+    pub uses_group_start: bool,
     /// Whether the seed shortens the lists and pauses of the stores and their supervisors.
     pub shrinks_capacities: bool,
     /// How long a node waits for absent peers after a cut write.
@@ -235,6 +237,7 @@ impl Config {
             catches_up_after_loss: true,
             may_lose_quorum: true,
             scrubs_late: false,
+            uses_group_start: true,
             shrinks_capacities: false,
             peer_wait: Duration::from_secs(30),
             space_check: None,

@@ -7,6 +7,7 @@ mod machine;
 mod ready;
 mod replica;
 mod requests;
+mod start;
 mod supervision;
 mod transport;
 

@@ -69,7 +69,7 @@ pub enum Excuse {
     /// The last copy was a state machine that could not be saved, because an I/O error had poisoned its store.
     StorePoisoned,
     /// The last copy is a state machine whose log had already been switched to a newer snapshot, which is corrupt. Or it is in
-    /// the log of a backup that lacks the state before that log.
+    /// the log of a backup that lacks the state before that log, or in the application's record in a store that must catch up.
     StateBeforeLog,
     /// A corrupt entry has no copy, and the running nodes cannot prove that it was not committed.
     MayBeCommitted,

@@ -52,7 +52,9 @@ pub(crate) struct Holding {
     pub(crate) log: BTreeMap<u64, Slot>,
     /// The index of an intact snapshot, or of a state machine in a record.
     pub(crate) snapshot: u64,
-    /// The index of a corrupt one.
+    /// That state is only in a record.
+    pub(crate) is_state_in_record: bool,
+    /// The index of a corrupt snapshot.
     pub(crate) corrupt_snapshot: Option<u64>,
     pub(crate) machine: u64,
     /// It may have acknowledged an entry that it no longer has.
@@ -131,7 +133,6 @@ impl Frozen {
             let entries = store.read(GroupId(group), index..index.next(), u64::MAX).unwrap_or_default();
             holding.log.insert(index.0, Slot { term, kind: entries.first().map(|entry| entry.kind) });
         }
-        holding.snapshot = holding.snapshot.max(recorded_index(&store, group));
         holding.status = Some(status);
         let snapshots = env.config.snapshot_group(group);
         let pointer = store.group(snapshots).ok().and_then(|status| status.snapshot);
@@ -143,6 +144,9 @@ impl Frozen {
                 holding.corrupt_snapshot = Some(env.config.covered_by(pointer));
             }
         }
+        let recorded = recorded_index(&store, group);
+        holding.is_state_in_record = recorded > 0 && holding.snapshot == 0;
+        holding.snapshot = holding.snapshot.max(recorded);
         holding
     }
 }

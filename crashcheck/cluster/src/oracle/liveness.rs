@@ -101,7 +101,9 @@ impl Outage<'_> {
     fn needs_state_before_log(&self) -> bool {
         let mut usable = self.holdings.clone();
         for holding in usable.values_mut() {
-            if holding.corrupt_snapshot.is_some() && holding.snapshot < holding.purged() {
+            // Only a running Raft saves such a state as a snapshot, and an old copy may not run one.
+            let cannot_save = holding.is_recovering() && holding.is_state_in_record;
+            if cannot_save || (holding.corrupt_snapshot.is_some() && holding.snapshot < holding.purged()) {
                 holding.snapshot = 0;
             }
             // A backup without its first state cannot be replayed. Its entries can only repair those that a peer's log has too.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeV2, ConfState, Entry, EntryType};
-use raft::{Config, RawNode, ReadState, StateRole, Storage, StorageError};
+use raft::{RawNode, ReadState, StateRole, Storage, StorageError};
 use seawall::vfs::mem::MemVfs;
 use seawall::{Engine, Error, GroupId, MergePolicy, SnapshotOwner, SnapshotPointer, Store};
 use seawall_raft::{
@@ -25,7 +25,7 @@ use crate::state::{Nodes, State};
 
 /// The interval varies, or candidates would split their votes for a long time.
 const RAFT_TICK_MS: std::ops::Range<u64> = 180..300;
-const ELECTION_TICKS: u64 = 5;
+pub(super) const ELECTION_TICKS: u64 = 5;
 /// The key of the record that holds the state machine.
 const STATE_KEY: &str = "state";
 
@@ -45,7 +45,7 @@ pub(super) struct Replica {
     pub(super) waiting: Option<String>,
     pub(super) end: Option<End>,
     next_tick: Duration,
-    starts: u64,
+    pub(super) starts: u64,
     external: Arc<External>,
     fetches: mpsc::Receiver<Fetch<MemVfs>>,
     fetched: Vec<Fetched<MemVfs>>,
@@ -180,37 +180,6 @@ impl Replica {
         self.in_flight.clear();
     }
 
-    pub(super) fn start(&mut self) -> raft::Result<()> {
-        if self.context.disk.saved_index(self.id) > self.machine.state.applied {
-            self.machine = Machine::saved(&self.context, self.id);
-        }
-        let applied = self.machine.state.applied;
-        // If so, nothing but the store tells Raft where to start.
-        let is_stored = applied == 0 || (self.starts == 0 && applied == self.group.applied()?);
-        let group = self.group.clone();
-        let group = if is_stored { group } else { group.resume_at(applied, &self.machine.conf)? };
-        let conf = group.initial_state()?.conf_state;
-        if group.must_load_snapshot()? {
-            self.load(group.applied()?, conf)?;
-        } else {
-            assert_eq!(applied, group.applied()?, "Raft would not start where the state machine is");
-            self.context.observe(self.id, self.machine.state, &members_of(&conf));
-        }
-        let config = Config {
-            id: self.context.node,
-            applied: group.applied()?,
-            election_tick: ELECTION_TICKS as usize,
-            heartbeat_tick: 1,
-            max_size_per_msg: 3000,
-            check_quorum: true,
-            pre_vote: true,
-            ..Config::default()
-        };
-        self.raw = Some(RawNode::new(&config, group, &slog::Logger::root(slog::Discard, slog::o!()))?);
-        self.starts += 1;
-        Ok(())
-    }
-
     /// Ticks with an election timeout from the seed, instead of raft's own random one.
     pub(super) fn tick(&mut self, now: Duration) {
         if let Some(raw) = self.raw.as_mut().filter(|_| now >= self.next_tick) {
@@ -246,7 +215,7 @@ impl Replica {
         Ok(())
     }
 
-    fn on_new_state(&self) {
+    pub(super) fn on_new_state(&self) {
         self.context.observe(self.id, self.machine.state, &members_of(&self.machine.conf));
         match self.context.habits().home {
             // This fails only if the process is dead.

@@ -7,6 +7,8 @@ use crate::assert_passed;
 
 /// The lower seeds need a prompt scrub.
 const FIRST_WITH_LATE_SCRUB: u64 = 240_000;
+/// `Group::start` makes other calls to the disk, which would move the crashes of the lower seeds.
+const FIRST_WITH_GROUP_START: u64 = 36_010_000;
 
 /// Each seed, and what happens in its run.
 const SEEDS: &[(Framework, u64, &str)] = &[
@@ -74,6 +76,9 @@ const SEEDS: &[(Framework, u64, &str)] = &[
     (Openraft09, 33_010_445, "the only member with the history id is removed, and added again"),
     (RaftRs, 35_020_169, "an old group's member returns before a new replica's first step since its start"),
     (Openraft010, 33_002_936, "a corrupt snapshot is repaired from a founder that has the old cluster's"),
+    (RaftRs, 35_014_008, "the only intact state is in a record of an old copy"),
+    (RaftRs, 35_018_951, "a member returns after 80 terms, and gets a snapshot in a dropped one"),
+    (RaftRs, 36_029_658, "a replica that has met a witness of an earlier one restarts alone"),
     (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
 ];
 
@@ -82,6 +87,7 @@ fn seeds_that_have_failed_pass() {
     for &(framework, seed, what) in SEEDS {
         let mut plan = Plan::draw(framework, seed);
         plan.config.scrubs_late &= seed >= FIRST_WITH_LATE_SCRUB;
+        plan.config.uses_group_start = seed >= FIRST_WITH_GROUP_START;
         assert_passed(&run(&plan, false), &format!("{framework}, seed {seed}: {what}"));
     }
 }
