@@ -16,8 +16,9 @@ use serde::Serialize;
 use crate::group::{encode_id, is_log};
 use crate::{Node, node_number};
 
-/// Why a node is started. With a [`Supervisor`](crate::Supervisor), always use `Auto`. Otherwise take it from the operator, and never
-/// from whether the directory is empty. It parses from `auto`, `new-cluster`, `restart` and `replacement`.
+/// Why a node is started. With a [`Supervisor`](crate::Supervisor), use `Auto`, except for the first start of an application that calls
+/// `Raft::initialize` itself. Take any other intent from the operator, and never from whether the directory is empty.
+/// It parses from `auto`, `new-cluster`, `restart` and `replacement`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Intent {

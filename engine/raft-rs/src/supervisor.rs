@@ -365,6 +365,9 @@ impl<V: Vfs> Supervisor<V> {
                 tracing::warn!(%error, "the scrub or the stall watchdog did not start");
             }
             self.core.warn_if_outgrown(&self.seeds);
+            if raft.is_some_and(|raft| raft.conf.voters.is_empty()) {
+                self.core.warn_if_without_members();
+            }
             self.core.begin_round();
         }
         let mut requests = self.requests();

@@ -58,12 +58,13 @@ impl fmt::Display for Objection {
             Self::Empty { absent } => write!(
                 f,
                 "the store is empty, and a cluster begins only if all members are; waiting for nodes {absent:?}. Start them, \
-                 or correct the list of members or the cluster id"
+                 check that their supervisors answer, or correct the list of members or the cluster id"
             ),
             Self::Unlisted => write!(
                 f,
-                "the store is empty; waiting for a cluster to add this node. To begin one, list this node among the members, \
-                 or delete its directory and guard file and start it as a new cluster"
+                "the store is empty; waiting for a cluster to call this node or add it. If it has been a member, check that its \
+                 volume is mounted, and start the other members. Only to begin a cluster that has never run, list this node \
+                 among the members, or delete its directory and guard file and start it as a new cluster"
             ),
             Self::OtherMembers { peer, members } => {
                 write!(f, "node {peer} has other first members, {members:?}; give all nodes the same list")
@@ -72,7 +73,7 @@ impl fmt::Display for Objection {
                 f,
                 "the store is empty or an old copy, and must catch up, which needs a quorum of members with current stores; \
                  nodes {current:?} have one. If this lasts, check that each node has its own volume mounted and its own guard \
-                 file, and start those that are down. If the log shows that a peer is refused, the members have two histories, and \
+                 file, and start those that are down. With raft-rs, check that the leader follows `Action::Propose`. If the log shows that a peer is refused, the members have two histories, and \
                  those nodes may have the wrong one. If a majority has lost its current store for good, keep all directories, and found a new \
                  cluster from them. To use a group's id again, first remove that group from all nodes"
             ),

@@ -19,6 +19,7 @@ pub(super) struct Warnings {
     full_state: Once,
     outgrown: Once,
     unheard: Once,
+    no_members: Once,
     pub(super) unsaved_peers: Once,
 }
 
@@ -32,6 +33,7 @@ impl Default for Warnings {
             full_state: Once::new(),
             outgrown: Once::new(),
             unheard: Once::new(),
+            no_members: Once::new(),
             unsaved_peers: Once::new(),
         }
     }
@@ -59,6 +61,16 @@ impl Supervised {
                  listed nodes may begin a second cluster if they all lose their volumes"
             );
             self.warn(&self.store.warnings.outgrown, text);
+        }
+    }
+
+    /// For a raft-rs group that runs without a configuration. That is normal only while it joins others.
+    pub fn warn_if_without_members(&self) {
+        if self.seconds() > START_TIME.as_secs() && self.peers().iter().all(|peer| peer.commit == 0) {
+            let text = format_args!(
+                "Raft has no members, and no peer has reported any. If this is one of the first members, call `Group::bootstrap`"
+            );
+            self.warn(&self.store.warnings.no_members, text);
         }
     }
 

@@ -8,7 +8,7 @@ use raft::eraftpb::{ConfChange, EntryType, SnapshotMetadata};
 use seawall::Founding;
 use seawall::replica::Fault;
 use seawall::vfs::mem::CallKind;
-use seawall_raft::{Action, ExternalSnapshots, StateMachine, Supervisor, UsageError, Wait};
+use seawall_raft::{Action, ExternalSnapshots, Running, StateMachine, Supervisor, UsageError, Wait};
 use seawall_raft::{engine_error, found_in, is_recoverable, usage_error};
 use seawall_testkit::faults::{EMFILE, Inject};
 use seawall_testkit::fixtures::corrupt_each_file;
@@ -439,5 +439,24 @@ fn relying_on_a_state_machine_of_unknown_index_logs_one_warning() {
             group.initial_state().unwrap();
         });
         assert_eq!(warnings.0.load(SeqCst), expected, "stored index {stored}, reported: {is_reported}");
+    }
+}
+
+#[test]
+fn a_forgotten_bootstrap_logs_one_warning() {
+    let _second = tracing::Dispatch::new(Warnings::default());
+    for is_bootstrapped in [false, true] {
+        let group = Group::open(&open(&created()), 1).unwrap();
+        if is_bootstrapped {
+            group.bootstrap(&ConfState::from(([1], [])), b"").unwrap();
+        }
+        let supervisor = Supervisor::new(&group, 1);
+        assert!(matches!(supervisor.step(None, |_, _| None), Ok(Action::Start)));
+        let raw = start(&group, &mut Machine::default()).unwrap();
+        let warnings = Arc::new(Warnings::default());
+        tracing::subscriber::with_default(warnings.clone(), || {
+            (0..20).for_each(|_| drop(supervisor.step(Some(Running::of(&raw)), |_, _| None).unwrap()));
+        });
+        assert_eq!(warnings.0.load(SeqCst), usize::from(!is_bootstrapped));
     }
 }
