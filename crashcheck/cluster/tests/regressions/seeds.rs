@@ -79,6 +79,11 @@ const SEEDS: &[(Framework, u64, &str)] = &[
     (RaftRs, 35_014_008, "the only intact state is in a record of an old copy"),
     (RaftRs, 35_018_951, "a member returns after 80 terms, and gets a snapshot in a dropped one"),
     (RaftRs, 36_029_658, "a replica that has met a witness of an earlier one restarts alone"),
+    (
+        Openraft010,
+        36_105_663,
+        "an empty stale replica copies a log in its first step, and then has the last copy",
+    ),
     (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
 ];
 

@@ -37,6 +37,15 @@ impl Supervised {
             || self.submit_record(leaderships::KEY, leaderships::encode(&all))
     }
 
+    /// An empty log is about to become a copy of this peer's. Without the record, it could never show where its entries came from.
+    pub(super) fn take_leaderships_if_empty(&self, node: u64) {
+        if self.current_facts().is_ok_and(|facts| facts.is_empty())
+            && let Some(peer) = self.summary_of(node)
+        {
+            self.add_leaderships(peer.leaderships());
+        }
+    }
+
     /// The recorded leaderships, after noting that the one which wrote the last committed entry has committed.
     pub(super) fn updated_leaderships(&self, facts: &Facts) -> Vec<Leadership> {
         let known = self.leaderships();
