@@ -138,10 +138,14 @@ impl<V: Vfs> Supervisor<V> {
         }
         let fault = match self.group.other_owner(self.node) {
             // Corruption may hide that member, but its repair needs the peers. `before_start` asks again.
-            Ok(None) | Err(_) if !self.group.lost().is_empty() => return Ok(None),
+            Ok(None) | Err(_) if !self.can_check_owner() => return Ok(None),
             owner => owner?.map(|stored| Fault::WrongNode { node: self.node, stored }),
         };
         Ok(self.wrong_node.get_or_init(|| fault).clone())
+    }
+
+    fn can_check_owner(&self) -> bool {
+        self.group.engine.identity().node == self.node || self.group.lost().is_empty()
     }
 
     /// Adds nodes to call besides the stored members. Without them, an empty replacement waits until a member calls it.
@@ -270,10 +274,12 @@ impl<V: Vfs> Supervisor<V> {
     }
 
     fn step_in(&self, raft: Option<Running>, session: Session<'_, V>) -> Result<Action, Fault> {
-        match self.wrong_node() {
-            Ok(None) => {}
-            Ok(Some(fault)) => return Err(fault),
-            Err(error) => return self.core.check().map(|()| Action::Wait(Wait::Failed(error))),
+        if self.wrong_node.get().is_some() || self.can_check_owner() {
+            match self.wrong_node() {
+                Ok(None) => {}
+                Ok(Some(fault)) => return Err(fault),
+                Err(error) => return self.core.check().map(|()| Action::Wait(Wait::Failed(error))),
+            }
         }
         let progress = &mut *self.progress();
         progress.has_run |= raft.is_some();

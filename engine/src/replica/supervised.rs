@@ -159,8 +159,10 @@ pub struct Supervised {
 impl Supervised {
     /// `node` is the number that stands for this node in configurations.
     pub fn new(replica: Arc<RawReplica>, incarnation: Incarnation, node: u64, library: Library) -> Self {
+        let mut core = GroupCore::new(replica.log, node, library);
+        core.had_earlier_replica = stores::generation_of(&replica.engine, replica.log).had_earlier_replica;
         let state = State {
-            core: GroupCore::new(replica.log, node, library),
+            core,
             cache: Cache::default(),
             unattended: None,
             recorded_term: 0,
@@ -373,6 +375,12 @@ impl Supervised {
         drop((store, state));
         if has_diverged {
             self.replica.mark_diverged();
+        }
+        if let Ok(Step::Try(Remedy::FetchSnapshot { peer, .. } | Remedy::Ask(peer, Task::AdoptLog { .. }))) =
+            step
+            && facts.is_empty()
+        {
+            self.take_leaderships(peer);
         }
         step
     }

@@ -477,7 +477,7 @@ pub enum Error {
     },
     /// A node was started as a new one or as a replacement, but it already has a store.
     #[error(
-        "the directory already holds a store, which was not changed; start the node as a restart (with a supervisor, with the automatic intent), after `seawall restore` if it is a backup; if the store is unusable, move it aside (with a mirror, both directories) and start a replacement"
+        "the directory already holds a store, which was not changed; start the node as a restart (or with the automatic intent, if it has a supervisor), after `seawall restore` if it is a backup; if the store is unusable, move it aside (with a mirror, both directories) and start a replacement"
     )]
     StoreExists,
     /// An adapter was given another codec or kind of node id than the group was written with. Nothing was changed.

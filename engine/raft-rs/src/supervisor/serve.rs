@@ -59,7 +59,7 @@ impl<V: Vfs> Supervisor<V> {
         let (peer, request) = Request::decode(request).ok_or_else(malformed)?;
         match self.wrong_node.get() {
             Some(Some(fault)) => return Err(io::Error::other(fault.clone())),
-            None if self.group.lost().is_empty() => return Err(io::Error::other("the log is not read yet")),
+            None if self.can_check_owner() => return Err(io::Error::other("the log is not read yet")),
             _ => {}
         }
         self.group.status().map_err(io::Error::other)?;

@@ -95,6 +95,10 @@ impl GroupCore {
                 return Some(trouble.require(Remedy::RaiseTerm(next_term)));
             }
         }
+        // These proofs make up for whatever an earlier replica had, even if the log is still empty.
+        if hold == Hold::Stale && !matches!(proof, Proof::New) {
+            self.had_earlier_replica = false;
+        }
         let change = match (hold, proof) {
             (Hold::Retracted { .. }, _) => Change::EndRetraction,
             (Hold::Recovering, Proof::Logs { .. }) => Change::MakeStale,

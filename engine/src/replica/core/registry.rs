@@ -179,6 +179,11 @@ impl Registry {
         self.groups.lists.values().any(|list| list.contains(group))
     }
 
+    /// Whether a store that this node has lost may have had the group. The peers report that again after a restart.
+    pub(crate) fn had_in_past(&self, group: u64) -> bool {
+        self.has_past() && self.is_listed(group)
+    }
+
     /// The group has caught up in this generation.
     pub(crate) fn unlist(&mut self, group: u64, generation: u64) {
         if generation == self.generation() {

@@ -53,7 +53,6 @@ impl Supervised {
         let store_generation = store.registry.generation();
         let doubt = store.doubt(replica.log);
         drop(store);
-        state.core.had_earlier_replica |= generation.had_earlier_replica;
         // The peer's report may have arrived while the group was being accepted as new.
         if state.core.had_earlier_replica && last.index < FIRST_ENTRY.0 && !vitals.is_recovering {
             state.unrecorded = Some(Unrecorded::Forgotten);

@@ -38,10 +38,8 @@ impl Supervised {
     }
 
     /// An empty log is about to become a copy of this peer's. Without the record, it could never show where its entries came from.
-    pub(super) fn take_leaderships_if_empty(&self, node: u64) {
-        if self.current_facts().is_ok_and(|facts| facts.is_empty())
-            && let Some(peer) = self.summary_of(node)
-        {
+    pub(super) fn take_leaderships(&self, node: u64) {
+        if let Some(peer) = self.summary_of(node) {
             self.add_leaderships(peer.leaderships());
         }
     }

@@ -138,7 +138,10 @@ impl Source {
             }
             batch.put_record(group, key, value);
         }
-        let generation = Generation::new(generation, self.must_catch_up(group)?);
+        let Generation { had_earlier_replica, .. } =
+            Generation::decode(self.store.record(group, GENERATION_KEY)?.as_deref());
+        let generation =
+            Generation { had_earlier_replica, ..Generation::new(generation, self.must_catch_up(group)?) };
         batch.put_record(group, GENERATION_KEY, generation.encode());
         Ok(batch)
     }

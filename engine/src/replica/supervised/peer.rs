@@ -122,7 +122,6 @@ impl Supervised {
             Task::CopyEntries { is_shared: false } => return copy_entries(peer).await,
             Task::CopyChunks => return copy_chunks(peer).await,
             Task::AdoptLog { last, is_newer } => {
-                self.take_leaderships_if_empty(node);
                 return self.adopt_log(node, peer, log, last, is_newer).await;
             }
             Task::CompareEntries { first, last } => {

@@ -174,10 +174,9 @@ impl Supervised {
             return;
         }
         let number = facts.store_generation;
-        // A group that is in a peer's list cannot pass for new anyway.
         let had_earlier_replica = facts.must_catch_up()
             && self.with(|core, store| {
-                core.had_earlier_replica && !store.registry.is_listed(self.replica.log.0)
+                core.had_earlier_replica && !store.registry.had_in_past(self.replica.log.0)
             });
         let is_declared = !facts.is_stale() && !had_earlier_replica && self.is_declared(facts.generation);
         let wanted = Generation { number, is_stale: facts.is_stale(), is_declared, had_earlier_replica };
@@ -219,7 +218,8 @@ impl Supervised {
 
     pub(super) fn make_stale(&self) -> Result<()> {
         let number = lock(&self.store.core).registry.generation();
-        self.set_generation(Generation::new(number, true))?;
+        let had_earlier_replica = generation_of(&self.replica.engine, self.replica.log).had_earlier_replica;
+        self.set_generation(Generation { had_earlier_replica, ..Generation::new(number, true) })?;
         self.store.may_be_stale.store(true, Ordering::SeqCst);
         Ok(())
     }

@@ -68,7 +68,8 @@ impl Supervised {
     pub fn warn_if_without_members(&self) {
         if self.seconds() > START_TIME.as_secs() && self.peers().iter().all(|peer| peer.commit == 0) {
             let text = format_args!(
-                "Raft has no members, and no peer has reported any. If this is one of the first members, call `Group::bootstrap`"
+                "Raft has no members, and no peer has reported any. A node that joins a running or founded cluster must wait for it. \
+                 Only the first members of any other new cluster call `Group::bootstrap`"
             );
             self.warn(&self.store.warnings.no_members, text);
         }
