@@ -7,7 +7,7 @@ use std::fmt;
 use std::time::Duration;
 
 use seawall::vfs::mem::MemVfs;
-use seawall::{EntryKind, GroupId, GroupStatus, Index, SnapshotOwner, Store};
+use seawall::{Driver, Engine, EntryKind, GroupId, GroupStatus, Index, Options, SnapshotOwner, Store};
 
 use crate::disk::Disk;
 use crate::env::Env;
@@ -42,6 +42,8 @@ pub(crate) struct Slot {
     pub(crate) term: u64,
     /// `None` if the entry is corrupt.
     pub(crate) kind: Option<EntryKind>,
+    /// It is corrupt, but the store has a duplicate of its frame.
+    has_duplicate: bool,
 }
 
 /// What one node has of one group.
@@ -65,7 +67,9 @@ pub(crate) type Holdings = BTreeMap<u64, Holding>;
 
 impl Holding {
     pub(crate) fn has_intact(&self, index: u64, term: u64) -> bool {
-        self.log.get(&index).is_some_and(|slot| slot.term == term && slot.kind.is_some())
+        self.log
+            .get(&index)
+            .is_some_and(|slot| slot.term == term && (slot.kind.is_some() || slot.has_duplicate))
     }
 
     pub(crate) fn corrupt_entries(&self) -> impl Iterator<Item = u64> {
@@ -131,8 +135,10 @@ impl Frozen {
         for index in (status.first.0..=status.last.index.0).map(Index) {
             let term = store.term(GroupId(group), index).map_or(0, |term| term.0);
             let entries = store.read(GroupId(group), index..index.next(), u64::MAX).unwrap_or_default();
-            holding.log.insert(index.0, Slot { term, kind: entries.first().map(|entry| entry.kind) });
+            let kind = entries.first().map(|entry| entry.kind);
+            holding.log.insert(index.0, Slot { term, kind, has_duplicate: false });
         }
+        self.find_duplicates(group, &mut holding);
         holding.status = Some(status);
         let snapshots = env.config.snapshot_group(group);
         let pointer = store.group(snapshots).ok().and_then(|status| status.snapshot);
@@ -148,6 +154,27 @@ impl Frozen {
         holding.is_state_in_record = recorded > 0 && holding.snapshot == 0;
         holding.snapshot = holding.snapshot.max(recorded);
         holding
+    }
+
+    /// A read of a sealed segment does not use a frame's duplicate. Only a repair does.
+    fn find_duplicates(&self, group: u64, holding: &mut Holding) {
+        if holding.corrupt_entries().next().is_none() {
+            return;
+        }
+        let options = Options { driver: Driver::Caller, ..Options::default() };
+        let Ok((engine, _)) = Engine::open_in(self.store.copy(), options) else { return };
+        let is_readable = |index: u64| {
+            engine
+                .read(GroupId(group), Index(index)..Index(index + 1), u64::MAX)
+                .is_ok_and(|it| !it.is_empty())
+        };
+        // The reads show the engine what to repair.
+        let corrupt: Vec<_> = holding.corrupt_entries().filter(|index| !is_readable(*index)).collect();
+        // After an error, they are still unreadable.
+        drop(engine.repair_locally());
+        for index in corrupt {
+            holding.log.entry(index).and_modify(|slot| slot.has_duplicate = is_readable(index));
+        }
     }
 }
 

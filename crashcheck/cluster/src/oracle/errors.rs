@@ -143,10 +143,10 @@ impl Context {
         };
         let lags_more = |node: &u64| *node != self.node && may_lag(*node);
         // A peer's snapshot may have taken the node itself from the oldest terms into the gap after them.
-        let stored = self.env.process(self.node).and_then(|process| process.stored(group));
-        let has_only_snapshot = stored.is_some_and(|status| status.purged.index == status.last.index);
-        let had_no_room = (has_only_snapshot || self.env.members(group).all().iter().any(lags_more))
-            && terms_after(0) > newest + older;
+        let reached = self.env.history(group, |history| history.reached.get(&self.node).copied());
+        let has_jumped = reached.is_some_and(|[from, to]| to == commit && terms_after(from) > terms + older);
+        let had_no_room = has_jumped
+            || (self.env.members(group).all().iter().any(lags_more) && terms_after(0) > newest + older);
         let is_forgotten = terms > newest && (was_removed || had_other_voters || had_no_room);
         if is_forgotten {
             self.env

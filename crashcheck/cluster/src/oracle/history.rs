@@ -47,6 +47,8 @@ pub(crate) struct History {
     pub(crate) corrupt_at: BTreeMap<u64, Duration>,
     /// When a storage error last ended each node's state machine.
     pub(crate) machine_failures: BTreeMap<u64, Duration>,
+    /// The two highest indexes at which each node's state machine has been, the lower first.
+    pub(crate) reached: BTreeMap<u64, [u64; 2]>,
     /// The last acknowledged value of each node's application record.
     pub(crate) counters: BTreeMap<u64, u64>,
 }
@@ -131,6 +133,12 @@ impl Context {
         if !self.is_alive() || state.applied == 0 || self.is_outcast(group) {
             return;
         }
+        self.env.history(group, |history| {
+            let reached = history.reached.entry(self.node).or_default();
+            if state.applied > reached[1] {
+                *reached = [reached[1], state.applied];
+            }
+        });
         let is_new = state.applied > self.env.acknowledged(group);
         let first = self.env.history(group, |history| *history.states.entry(state.applied).or_insert(state));
         if first != state {

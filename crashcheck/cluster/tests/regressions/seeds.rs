@@ -84,6 +84,7 @@ const SEEDS: &[(Framework, u64, &str)] = &[
         36_105_663,
         "an empty stale replica copies a log in its first step, and then has the last copy",
     ),
+    (Openraft09, 36_204_046, "a fault destroys the last copy, which is a duplicate in a sealed segment"),
     (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
 ];
 
