@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use seawall::vfs::mem::MemVfs;
 use seawall::{Driver, Engine, EntryKind, GroupId, GroupStatus, Index, Options, SnapshotOwner, Store};
+use tracing::subscriber::{NoSubscriber, with_default};
 
 use crate::disk::Disk;
 use crate::env::Env;
@@ -42,8 +43,6 @@ pub(crate) struct Slot {
     pub(crate) term: u64,
     /// `None` if the entry is corrupt.
     pub(crate) kind: Option<EntryKind>,
-    /// It is corrupt, but the store has a duplicate of its frame.
-    has_duplicate: bool,
 }
 
 /// What one node has of one group.
@@ -67,9 +66,7 @@ pub(crate) type Holdings = BTreeMap<u64, Holding>;
 
 impl Holding {
     pub(crate) fn has_intact(&self, index: u64, term: u64) -> bool {
-        self.log
-            .get(&index)
-            .is_some_and(|slot| slot.term == term && (slot.kind.is_some() || slot.has_duplicate))
+        self.log.get(&index).is_some_and(|slot| slot.term == term && slot.kind.is_some())
     }
 
     pub(crate) fn corrupt_entries(&self) -> impl Iterator<Item = u64> {
@@ -135,10 +132,8 @@ impl Frozen {
         for index in (status.first.0..=status.last.index.0).map(Index) {
             let term = store.term(GroupId(group), index).map_or(0, |term| term.0);
             let entries = store.read(GroupId(group), index..index.next(), u64::MAX).unwrap_or_default();
-            let kind = entries.first().map(|entry| entry.kind);
-            holding.log.insert(index.0, Slot { term, kind, has_duplicate: false });
+            holding.log.insert(index.0, Slot { term, kind: entries.first().map(|entry| entry.kind) });
         }
-        self.find_duplicates(group, &mut holding);
         holding.status = Some(status);
         let snapshots = env.config.snapshot_group(group);
         let pointer = store.group(snapshots).ok().and_then(|status| status.snapshot);
@@ -156,24 +151,20 @@ impl Frozen {
         holding
     }
 
-    /// A read of a sealed segment does not use a frame's duplicate. Only a repair does.
-    fn find_duplicates(&self, group: u64, holding: &mut Holding) {
-        if holding.corrupt_entries().next().is_none() {
-            return;
-        }
+    /// Marks the corrupt entries as intact that the store can repair by itself.
+    fn repair_locally(&self, group: u64, holding: &mut Holding) {
+        let corrupt: Vec<_> = holding.corrupt_entries().collect();
         let options = Options { driver: Driver::Caller, ..Options::default() };
         let Ok((engine, _)) = Engine::open_in(self.store.copy(), options) else { return };
-        let is_readable = |index: u64| {
-            engine
-                .read(GroupId(group), Index(index)..Index(index + 1), u64::MAX)
-                .is_ok_and(|it| !it.is_empty())
+        let kind_of = |index: u64| {
+            let entries = engine.read(GroupId(group), Index(index)..Index(index + 1), u64::MAX).ok()?;
+            Some(entries.first()?.kind)
         };
-        // The reads show the engine what to repair.
-        let corrupt: Vec<_> = holding.corrupt_entries().filter(|index| !is_readable(*index)).collect();
-        // After an error, they are still unreadable.
+        // The reads show the engine what to repair. After an error, it is still unreadable.
+        corrupt.iter().for_each(|index| _ = kind_of(*index));
         drop(engine.repair_locally());
         for index in corrupt {
-            holding.log.entry(index).and_modify(|slot| slot.has_duplicate = is_readable(index));
+            holding.log.entry(index).and_modify(|slot| slot.kind = kind_of(index));
         }
     }
 }
@@ -203,6 +194,16 @@ impl Census {
 
     pub(crate) fn holdings(&self, env: &Env, group: u64, nodes: &Nodes) -> Holdings {
         nodes.iter().map(|node| (*node, self.nodes[node].read(env, group))).collect()
+    }
+
+    /// The same after a local repair, which also uses the duplicates of a sealed segment's frames. A read does not.
+    pub(crate) fn repaired_holdings(&self, env: &Env, group: u64, nodes: &Nodes) -> Holdings {
+        let mut holdings = self.holdings(env, group, nodes);
+        for (node, holding) in holdings.iter_mut().filter(|(_, it)| it.corrupt_entries().next().is_some()) {
+            // The trace would show this as a repair by the node.
+            with_default(NoSubscriber::new(), || self.nodes[node].repair_locally(group, holding));
+        }
+        holdings
     }
 
     /// Whether these nodes together had everything that was acknowledged by then.

@@ -128,8 +128,8 @@ impl Outage<'_> {
                 // The fault destroyed an entry that was acknowledged only afterwards.
                 break;
             }
-            recoverable =
-                recoverable_index(self.env, self.group, &before.holdings(self.env, self.group, &nodes));
+            let holdings = before.repaired_holdings(self.env, self.group, &nodes);
+            recoverable = recoverable_index(self.env, self.group, &holdings);
             if recoverable >= before.acknowledged(self.group) {
                 break;
             }

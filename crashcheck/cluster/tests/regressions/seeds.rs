@@ -85,6 +85,7 @@ const SEEDS: &[(Framework, u64, &str)] = &[
         "an empty stale replica copies a log in its first step, and then has the last copy",
     ),
     (Openraft09, 36_204_046, "a fault destroys the last copy, which is a duplicate in a sealed segment"),
+    (RaftRs, 37_004_227, "a superseded copy of an entry is dropped just after the live one is damaged"),
     (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
 ];
 
