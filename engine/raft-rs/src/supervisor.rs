@@ -22,6 +22,7 @@ use crate::group::{Group, members};
 mod action;
 mod download;
 mod overlap;
+mod owner;
 mod remedies;
 mod remote;
 mod serve;
@@ -30,6 +31,7 @@ mod wire;
 
 pub use action::{Action, Running, Wait};
 use download::Download;
+use owner::Owner;
 use serve::Outgoing;
 use session::{Rpc, Session};
 
@@ -72,8 +74,7 @@ pub struct Supervisor<V: Vfs = OsVfs> {
     group: Group<V>,
     node: u64,
     seeds: Vec<u64>,
-    /// See [`Self::wrong_node`]. It is empty until the log has been read whole.
-    wrong_node: OnceLock<Option<Fault>>,
+    owner: OnceLock<Owner>,
 }
 
 /// What peers have asked for.
@@ -124,28 +125,11 @@ impl<V: Vfs> Supervisor<V> {
             group: group.clone(),
             node,
             seeds: Vec::new(),
-            wrong_node: OnceLock::new(),
+            owner: OnceLock::new(),
         };
         // After an error, each step asks again.
-        drop(supervisor.wrong_node());
+        drop(supervisor.read_owner());
         supervisor
-    }
-
-    /// The fault if the store is that of another member. Peers must not see it under this id, or they would distrust both stores.
-    fn wrong_node(&self) -> raft::Result<Option<Fault>> {
-        if let Some(known) = self.wrong_node.get() {
-            return Ok(known.clone());
-        }
-        let fault = match self.group.other_owner(self.node) {
-            // Corruption may hide that member, but its repair needs the peers. `before_start` asks again.
-            Ok(None) | Err(_) if !self.can_check_owner() => return Ok(None),
-            owner => owner?.map(|stored| Fault::WrongNode { node: self.node, stored }),
-        };
-        Ok(self.wrong_node.get_or_init(|| fault).clone())
-    }
-
-    fn can_check_owner(&self) -> bool {
-        self.group.engine.identity().node == self.node || self.group.lost().is_empty()
     }
 
     /// Adds nodes to call besides the stored members. Without them, an empty replacement waits until a member calls it.
@@ -274,12 +258,10 @@ impl<V: Vfs> Supervisor<V> {
     }
 
     fn step_in(&self, raft: Option<Running>, session: Session<'_, V>) -> Result<Action, Fault> {
-        if self.wrong_node.get().is_some() || self.can_check_owner() {
-            match self.wrong_node() {
-                Ok(None) => {}
-                Ok(Some(fault)) => return Err(fault),
-                Err(error) => return self.core.check().map(|()| Action::Wait(Wait::Failed(error))),
-            }
+        match self.owner() {
+            Ok(Owner::NoOtherMember | Owner::Unknown) => {}
+            Ok(Owner::OtherMember(fault)) => return Err(fault),
+            Err(error) => return self.core.check().map(|()| Action::Wait(Wait::Failed(error))),
         }
         let progress = &mut *self.progress();
         progress.has_run |= raft.is_some();
@@ -310,7 +292,7 @@ impl<V: Vfs> Supervisor<V> {
     /// A node that sends messages but answers no call is taken to have no supervisor yet, and is admitted after three steps.
     #[must_use]
     pub fn admits(&self, from: u64) -> bool {
-        self.wrong_node.get().is_none_or(Option::is_none)
+        !matches!(self.owner.get(), Some(Owner::OtherMember(_)))
             && self.core.admits(from, self.group.founded_at == 0)
     }
 
@@ -435,7 +417,7 @@ impl<V: Vfs> Supervisor<V> {
     }
 
     fn before_start(&self, progress: &Progress) -> raft::Result<()> {
-        if let Some(fault) = self.wrong_node()? {
+        if let Owner::OtherMember(fault) = self.owner()? {
             return Err(std::io::Error::other(fault).into());
         }
         let may_have_lost_end = !progress.has_run && self.core.was_in_doubt();

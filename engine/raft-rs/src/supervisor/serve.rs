@@ -11,6 +11,7 @@ use seawall::vfs::Vfs;
 use seawall::{Digest, Index};
 
 use super::Supervisor;
+use super::owner::Owner;
 use super::wire::{Fields, Reply, Request, field};
 use crate::convert::stored_configuration;
 use crate::error::failed;
@@ -57,10 +58,8 @@ impl<V: Vfs> Supervisor<V> {
     fn reply(&self, request: &[u8], min_entries: usize) -> io::Result<Vec<u8>> {
         let malformed = || io::Error::new(io::ErrorKind::InvalidData, "it is malformed: check the transport");
         let (peer, request) = Request::decode(request).ok_or_else(malformed)?;
-        match self.wrong_node.get() {
-            Some(Some(fault)) => return Err(io::Error::other(fault.clone())),
-            None if self.can_check_owner() => return Err(io::Error::other("the log is not read yet")),
-            _ => {}
+        if let Owner::OtherMember(fault) = self.owner().map_err(io::Error::other)? {
+            return Err(io::Error::other(fault));
         }
         self.group.status().map_err(io::Error::other)?;
         let (summary, is_admitted) = self.core.on_request(&peer)?;
