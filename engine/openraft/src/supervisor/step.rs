@@ -140,10 +140,8 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                 }
                 _ => {
                     let Err(e) = self.unless_failed(self.before_start()).await? else {
-                        // A replay starts before the repair.
-                        if !self.core.is_replaying() {
-                            StoreState::of(&self.group.engine).failed_saves.remove(self.group.id);
-                        }
+                        // Even a replay starts only once the store is intact.
+                        StoreState::of(&self.group.engine).failed_saves.remove(self.group.id);
                         return Ok(true);
                     };
                     error = Some(e);

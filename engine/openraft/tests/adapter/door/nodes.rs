@@ -10,6 +10,7 @@ use futures_util::future::{BoxFuture, try_join_all};
 use seawall::vfs::mem::MemVfs;
 use seawall::{Driver, Engine};
 use seawall_openraft::{Intent, Node, Supervisor};
+use seawall_testkit::fixtures::noise;
 use seawall_testkit::state_machine::{Application, StateMachine};
 use tokio::time::{sleep, timeout};
 
@@ -17,6 +18,7 @@ use super::openraft::{BasicNode, Config, EntryPayload};
 use super::{Builder, Entry, Membership, Meta, Raft, Types, Unreachable};
 use crate::cluster::flush;
 
+pub(super) const ALL: [u64; 3] = [1, 2, 3];
 /// Time on the paused clock after which something counts as never happening.
 pub(super) const PATIENCE: Duration = Duration::from_secs(120);
 
@@ -27,6 +29,10 @@ pub(super) async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
         }
     };
     timeout(PATIENCE, poll).await.unwrap_or_else(|_| panic!("this never happened: {what}"));
+}
+
+pub(super) fn long_line(seed: u64, bytes: usize) -> String {
+    noise(seed, bytes).iter().map(|byte| char::from(b'0' + byte % 64)).collect()
 }
 
 /// A list of lines in memory. It keeps no snapshot.

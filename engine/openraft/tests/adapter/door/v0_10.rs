@@ -1,5 +1,7 @@
 //! The application's types and network for openraft 0.10.
 
+#[path = "last_copy.rs"]
+mod last_copy;
 #[path = "nodes.rs"]
 mod nodes;
 #[path = "scenarios.rs"]
