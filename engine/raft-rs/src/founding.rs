@@ -127,7 +127,7 @@ impl<V: Vfs> Group<V> {
     }
 
     /// Whether this may be the last of the empty entries with which a founding has replaced a lost end. Its term is a guess.
-    pub(crate) fn may_be_made_up(&self, index: u64) -> raft::Result<bool> {
+    pub(crate) fn may_be_filler_entry(&self, index: u64) -> raft::Result<bool> {
         if index + 1 != self.founded_at {
             return Ok(false);
         }

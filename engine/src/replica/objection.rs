@@ -73,7 +73,7 @@ impl fmt::Display for Objection {
                 f,
                 "the store is empty or an old copy, and must catch up, which needs a quorum of members with current stores; \
                  nodes {current:?} have one. If this lasts, check that each node has its own volume mounted and its own guard \
-                 file, and start those that are down. With raft-rs, check that the leader follows `Action::Propose`. If the log shows that a peer is refused, the members have two histories, and \
+                 file, and start those that are down. If the log shows that a peer is refused, the members have two histories, and \
                  those nodes may have the wrong one. If a majority has lost its current store for good, keep all directories, and found a new \
                  cluster from them. To use a group's id again, first remove that group from all nodes"
             ),

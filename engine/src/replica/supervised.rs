@@ -376,11 +376,13 @@ impl Supervised {
         if has_diverged {
             self.replica.mark_diverged();
         }
-        if let Ok(Step::Try(Remedy::FetchSnapshot { peer, .. } | Remedy::Ask(peer, Task::AdoptLog { .. }))) =
-            step
+        if let Ok(Step::Try(copy)) = step
+            && let Remedy::FetchSnapshot { peer, .. } | Remedy::Ask(peer, Task::AdoptLog { .. }) = copy
             && facts.is_empty()
+            && !self.take_leaderships(peer)
         {
-            self.take_leaderships(peer);
+            self.report(copy, Outcome::Failed);
+            return self.next();
         }
         step
     }

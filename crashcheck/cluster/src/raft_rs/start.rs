@@ -62,8 +62,9 @@ fn as_from_old_calls(error: raft::Error) -> raft::Error {
     let Some(&UsageError::StateMachineAhead { group, applied, last }) = usage_error(&error) else {
         return error;
     };
-    let (offered, last) = (Index(applied), Index(last));
-    let error = Error::CommitOutOfRange { group: GroupId(group), offered, present: last, last };
+    let last = Index(last);
+    let error =
+        Error::CommitOutOfRange { group: GroupId(group), offered: Index(applied), present: last, last };
     raft::StorageError::Other(Box::new(error)).into()
 }
 

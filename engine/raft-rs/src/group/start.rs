@@ -150,7 +150,7 @@ impl<V: Vfs> Group<V> {
 
     /// Raft takes the log's entry at the applied index for committed, and so would never replace it.
     fn check_term(&self, applied: u64, term: u64) -> Result<()> {
-        if applied == 0 || self.may_be_made_up(applied)? {
+        if applied == 0 || self.may_be_filler_entry(applied)? {
             return Ok(());
         }
         let stored = self.term(applied)?;

@@ -124,6 +124,12 @@ impl fmt::Display for Wait {
             Self::SharedRepair => Obstacle::SharedRepair,
             Self::NotAMember => Obstacle::NotAMember,
             Self::CutWrite { absent } => Obstacle::CutWrite { absent: absent.clone() },
+            Self::Objection(objection @ Objection::Stale { .. }) => {
+                return write!(
+                    f,
+                    "{objection}. If the others have a leader, check that it follows `Action::Propose`"
+                );
+            }
             Self::Objection(objection) => return objection.fmt(f),
             Self::Failed(error) => return write!(f, "{}: {error}", Obstacle::Failed),
         };

@@ -180,7 +180,7 @@ impl Registry {
     }
 
     /// Whether a store that this node has lost may have had the group. The peers report that again after a restart.
-    pub(crate) fn had_in_past(&self, group: u64) -> bool {
+    pub(crate) fn was_in_lost_store(&self, group: u64) -> bool {
         self.has_past() && self.is_listed(group)
     }
 

@@ -50,7 +50,7 @@ impl Supervised {
         let outline = self.with(|core, store| {
             extension.corrupt_snapshot = core.corrupt_snapshot(&facts);
             extension.digest = core.publish(store, &facts).digest;
-            let was_listed = store.registry.had_in_past(self.replica.log.0);
+            let was_listed = store.registry.was_in_lost_store(self.replica.log.0);
             extension.had_earlier_replica = (core.had_earlier_replica || was_listed) && facts.must_catch_up();
             let registry = &mut store.registry;
             registry.own.position = registry.own.position.max(position);

@@ -37,11 +37,10 @@ impl Supervised {
             || self.submit_record(leaderships::KEY, leaderships::encode(&all))
     }
 
-    /// An empty log is about to become a copy of this peer's. Without the record, it could never show where its entries came from.
-    pub(super) fn take_leaderships(&self, node: u64) {
-        if let Some(peer) = self.summary_of(node) {
-            self.add_leaderships(peer.leaderships());
-        }
+    /// Records a peer's leaderships before an empty log becomes a copy of that peer's. Without them, the log could never show where
+    /// its entries came from. Returns whether the store has taken the record.
+    pub(super) fn take_leaderships(&self, node: u64) -> bool {
+        self.summary_of(node).is_none_or(|peer| self.add_leaderships(peer.leaderships()))
     }
 
     /// The recorded leaderships, after noting that the one which wrote the last committed entry has committed.

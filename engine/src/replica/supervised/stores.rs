@@ -176,7 +176,7 @@ impl Supervised {
         let number = facts.store_generation;
         let had_earlier_replica = facts.must_catch_up()
             && self.with(|core, store| {
-                core.had_earlier_replica && !store.registry.had_in_past(self.replica.log.0)
+                core.had_earlier_replica && !store.registry.was_in_lost_store(self.replica.log.0)
             });
         let is_declared = !facts.is_stale() && !had_earlier_replica && self.is_declared(facts.generation);
         let wanted = Generation { number, is_stale: facts.is_stale(), is_declared, had_earlier_replica };
