@@ -70,6 +70,7 @@ pub enum Excuse {
     StorePoisoned,
     /// The last copy is a state machine whose log had already been switched to a newer snapshot, which is corrupt. Or it is in
     /// the log of a backup that lacks the state before that log, or in the application's record in a store that must catch up.
+    /// Or it is an external state of raft-rs whose last entry is in no intact log.
     StateBeforeLog,
     /// A corrupt entry has no copy, and the running nodes cannot prove that it was not committed.
     MayBeCommitted,

@@ -55,6 +55,10 @@ impl Context {
             {
                 Some(Excuse::AboveWatermark)
             }
+            // It was reverted to an image whose last write was destroyed. The liveness check decides whether it catches up.
+            Error::CommitOutOfRange { .. } if exposure.amnesia && exposure.media_fault => {
+                Some(Excuse::ReportedDamage)
+            }
             // A crash interrupted the bootstrap after the application's install, and a restore has dropped the record of that. The
             // next step fetches a peer's snapshot.
             Error::CommitOutOfRange { offered: Index(1), last: Index(0), .. } if exposure.amnesia => {

@@ -106,6 +106,11 @@ impl Outage<'_> {
             if cannot_save || (holding.corrupt_snapshot.is_some() && holding.snapshot < holding.purged()) {
                 holding.snapshot = 0;
             }
+            // raft-rs takes the term of an external snapshot from the log, which may have lost its end.
+            let is_beyond_log = !holding.is_damaged() && holding.snapshot > holding.last_index();
+            if is_beyond_log && self.env.config.framework == Framework::RaftRs {
+                holding.snapshot = 0;
+            }
             // A backup without its first state cannot be replayed. Its entries can only repair those that a peer's log has too.
             if holding.is_recovering() && holding.snapshot.max(holding.machine) < holding.purged() {
                 let is_in_other_log = |index: &u64| {

@@ -126,7 +126,9 @@ impl World {
     async fn elect_without_writes(&mut self, abandoned: &Abandoned) -> bool {
         let group = self.group;
         self.is_background_client_paused = true;
-        for restart in 0..self.env.random(1..4) {
+        // Once the log is compacted, only the recorded end of the term before shows that an entry is blank.
+        let recorded_ends = if self.env.config.shrinks_capacities { 2 } else { 8 };
+        for restart in 0..self.env.random(1..4).min(recorded_ends) {
             if let Some(leader) = self.leader(group).filter(|_| restart > 0) {
                 self.crash(leader, Exit::Kill, Some(Duration::ZERO));
             }

@@ -86,6 +86,9 @@ const SEEDS: &[(Framework, u64, &str)] = &[
     ),
     (Openraft09, 36_204_046, "a fault destroys the last copy, which is a duplicate in a sealed segment"),
     (RaftRs, 37_004_227, "a superseded copy of an entry is dropped just after the live one is damaged"),
+    (RaftRs, 39_014_372, "an entry is destroyed in all five logs, and only an external state has it"),
+    (Openraft09, 40_008_729, "a reverted sole voter is elected as often as it keeps the ends of terms"),
+    (RaftRs, 42_010_848, "a node is reverted to an image whose last write is destroyed"),
     (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
 ];
 
