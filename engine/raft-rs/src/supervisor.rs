@@ -417,8 +417,10 @@ impl<V: Vfs> Supervisor<V> {
     }
 
     fn before_start(&self, progress: &Progress) -> raft::Result<()> {
-        if let Owner::OtherMember(fault) = self.owner()? {
-            return Err(std::io::Error::other(fault).into());
+        match self.owner()? {
+            Owner::NoOtherMember => {}
+            Owner::OtherMember(fault) => return Err(std::io::Error::other(fault).into()),
+            Owner::Unknown => return Err(raft::StorageError::Unavailable.into()),
         }
         let may_have_lost_end = !progress.has_run && self.core.was_in_doubt();
         self.group.check_external_state(may_have_lost_end).inspect_err(|_| self.core.compare_again())?;

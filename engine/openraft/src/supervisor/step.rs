@@ -140,8 +140,10 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                 }
                 _ => {
                     let Err(e) = self.unless_failed(self.before_start()).await? else {
-                        // Even a replay starts only once the store is intact.
-                        StoreState::of(&self.group.engine).failed_saves.remove(self.group.id);
+                        // A start shows that no corruption is known, and the read that none is hidden.
+                        if self.state().has_read_log {
+                            StoreState::of(&self.group.engine).failed_saves.remove(self.group.id);
+                        }
                         return Ok(true);
                     };
                     error = Some(e);

@@ -1,5 +1,7 @@
 //! Checks that the store is not that of another member. Peers must not see it under this node's id, or they would distrust both stores.
 
+use std::io;
+
 use seawall::replica::Fault;
 use seawall::vfs::Vfs;
 
@@ -21,6 +23,17 @@ impl<V: Vfs> Supervisor<V> {
             Some(known) => Ok(known.clone()),
             None if self.group.lost().is_empty() => self.read_owner(),
             None => Ok(Owner::Unknown),
+        }
+    }
+
+    /// Does not read the log, because a step may be repairing it.
+    pub(super) fn check_owner_for_peer(&self) -> io::Result<()> {
+        match self.owner.get() {
+            Some(Owner::OtherMember(fault)) => Err(io::Error::other(fault.clone())),
+            None if self.group.lost().is_empty() => {
+                Err(io::Error::other("the next step must first check that this store is this node's"))
+            }
+            _ => Ok(()),
         }
     }
 

@@ -11,7 +11,6 @@ use seawall::vfs::Vfs;
 use seawall::{Digest, Index};
 
 use super::Supervisor;
-use super::owner::Owner;
 use super::wire::{Fields, Reply, Request, field};
 use crate::convert::stored_configuration;
 use crate::error::failed;
@@ -58,9 +57,7 @@ impl<V: Vfs> Supervisor<V> {
     fn reply(&self, request: &[u8], min_entries: usize) -> io::Result<Vec<u8>> {
         let malformed = || io::Error::new(io::ErrorKind::InvalidData, "it is malformed: check the transport");
         let (peer, request) = Request::decode(request).ok_or_else(malformed)?;
-        if let Owner::OtherMember(fault) = self.owner().map_err(io::Error::other)? {
-            return Err(io::Error::other(fault));
-        }
+        self.check_owner_for_peer()?;
         self.group.status().map_err(io::Error::other)?;
         let (summary, is_admitted) = self.core.on_request(&peer)?;
         self.core.save_peers();

@@ -38,9 +38,13 @@ impl Supervised {
     }
 
     /// Records a peer's leaderships before an empty log becomes a copy of that peer's. Without them, the log could never show where
-    /// its entries came from. Returns whether the store has taken the record.
+    /// its entries came from. Returns `false` if the write has failed. A state that is near its limit goes without them.
     pub(super) fn take_leaderships(&self, node: u64) -> bool {
-        self.summary_of(node).is_none_or(|peer| self.add_leaderships(peer.leaderships()))
+        let is_done = self.summary_of(node).is_none_or(|peer| self.add_leaderships(peer.leaderships()));
+        if !is_done {
+            self.warn_of_failed_record();
+        }
+        is_done
     }
 
     /// The recorded leaderships, after noting that the one which wrote the last committed entry has committed.

@@ -20,6 +20,7 @@ pub(super) struct Warnings {
     outgrown: Once,
     unheard: Once,
     no_members: Once,
+    failed_record: Once,
     pub(super) unsaved_peers: Once,
 }
 
@@ -34,6 +35,7 @@ impl Default for Warnings {
             outgrown: Once::new(),
             unheard: Once::new(),
             no_members: Once::new(),
+            failed_record: Once::new(),
             unsaved_peers: Once::new(),
         }
     }
@@ -50,6 +52,13 @@ impl Supervised {
              recreated group may go unnoticed; remove groups or records, or migrate to a store with larger segments"
         );
         self.warn(&self.store.warnings.full_state, text);
+    }
+
+    pub(super) fn warn_of_failed_record(&self) {
+        let text = format_args!(
+            "the catch-up waits, because a write to the store has failed: check for a full disk"
+        );
+        self.warn(&self.store.warnings.failed_record, text);
     }
 
     /// If the listed members lose their volumes while the others are down, they begin a second cluster.
