@@ -48,6 +48,8 @@ struct Inner {
     generation: u64,
     exposure: Exposure,
     saved: BTreeMap<u64, Saved>,
+    /// If the disk comes from an image with a media fault, the index of each state machine in that image.
+    in_damaged_image: BTreeMap<u64, u64>,
 }
 
 impl Inner {
@@ -90,13 +92,22 @@ impl Disk {
 
     /// A disk with another store, and a copy of the application's own storage.
     pub(crate) fn with_store(&self, vfs: MemVfs) -> Self {
-        let Inner { is_limited, generation, exposure, ref saved, .. } = *lock(&self.inner);
+        let Inner { is_limited, generation, exposure, ref saved, ref in_damaged_image, .. } =
+            *lock(&self.inner);
         let bad_sector = !vfs.bad_sectors().is_empty();
         let exposure = Exposure { bad_sector, no_space: is_limited, no_descriptors: false, ..exposure };
         let saved = saved.clone();
+        let in_damaged_image = in_damaged_image.clone();
         Self::attach(
             vfs,
-            Inner { is_limited, generation: generation + 1, exposure, saved, ..Inner::default() },
+            Inner {
+                is_limited,
+                generation: generation + 1,
+                exposure,
+                saved,
+                in_damaged_image,
+                ..Inner::default()
+            },
         )
     }
 
@@ -114,7 +125,18 @@ impl Disk {
         let generation = lock(&self.inner).generation.max(lock(&image.inner).generation + 1);
         lock(&image.inner).generation = generation + COPY_GENERATIONS;
         image.expose(|exposure| exposure.amnesia = true);
-        image.after_kill()
+        let disk = image.after_kill();
+        let mut inner = lock(&disk.inner);
+        if inner.exposure.media_fault {
+            inner.in_damaged_image = inner.saved.iter().map(|(group, it)| (*group, it.index)).collect();
+        }
+        drop(inner);
+        disk
+    }
+
+    /// Whether a state machine at this index is still the one from an image with a media fault.
+    pub(crate) fn is_from_damaged_image(&self, group: u64, index: u64) -> bool {
+        lock(&self.inner).in_damaged_image.get(&group) == Some(&index)
     }
 
     /// A copy for a process that runs concurrently.

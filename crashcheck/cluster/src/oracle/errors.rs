@@ -56,7 +56,9 @@ impl Context {
                 Some(Excuse::AboveWatermark)
             }
             // It was reverted to an image whose last write was destroyed. The liveness check decides whether it catches up.
-            Error::CommitOutOfRange { .. } if exposure.amnesia && exposure.media_fault => {
+            Error::CommitOutOfRange { group, offered, last, .. }
+                if offered > last && self.disk.is_from_damaged_image(group.0, offered.0) =>
+            {
                 Some(Excuse::ReportedDamage)
             }
             // A crash interrupted the bootstrap after the application's install, and a restore has dropped the record of that. The

@@ -100,15 +100,17 @@ impl Outage<'_> {
     /// Raft applies only the entries of its own log, and none can be put before a log's start.
     fn needs_state_before_log(&self) -> bool {
         let mut usable = self.holdings.clone();
-        for holding in usable.values_mut() {
+        for (node, holding) in &mut usable {
             // Only a running Raft saves such a state as a snapshot, and an old copy may not run one.
             let cannot_save = holding.is_recovering() && holding.is_state_in_record;
             if cannot_save || (holding.corrupt_snapshot.is_some() && holding.snapshot < holding.purged()) {
                 holding.snapshot = 0;
             }
             // raft-rs takes the term of an external snapshot from the log, which may have lost its end.
-            let is_beyond_log = !holding.is_damaged() && holding.snapshot > holding.last_index();
-            if is_beyond_log && self.env.config.framework == Framework::RaftRs {
+            let is_external =
+                self.env.config.framework == Framework::RaftRs && self.env.config.has_own_snapshots(*node);
+            let has_lost_end = holding.is_in_doubt && holding.status.is_some() && !holding.is_damaged();
+            if is_external && has_lost_end && holding.snapshot > holding.last_index() {
                 holding.snapshot = 0;
             }
             // A backup without its first state cannot be replayed. Its entries can only repair those that a peer's log has too.

@@ -127,8 +127,9 @@ impl World {
         let group = self.group;
         self.is_background_client_paused = true;
         // Once the log is compacted, only the recorded end of the term before shows that an entry is blank.
-        let recorded_ends = if self.env.config.shrinks_capacities { 2 } else { 8 };
-        for restart in 0..self.env.random(1..4).min(recorded_ends) {
+        // With shrunk capacities, a node may keep as few as two.
+        let most = if self.env.config.shrinks_capacities { 2 } else { u64::MAX };
+        for restart in 0..self.env.random(1..4).min(most) {
             if let Some(leader) = self.leader(group).filter(|_| restart > 0) {
                 self.crash(leader, Exit::Kill, Some(Duration::ZERO));
             }
