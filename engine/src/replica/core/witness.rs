@@ -57,8 +57,11 @@ impl StoreCore {
         let is_about_this_node =
             !conflicts || shows_fork || mark.store == registry.own.store || own.has_diverged_from(peer);
         let is_stale = is_about_this_node && registry.is_accused_by(peer.node, &mark);
+        // A node was removed before this store's image, and added again since. It has no address at which to verify it.
+        let is_stranger = !own.members.voters.is_empty() && !own.members.contains(peer.node);
         // Copies of all volumes were started at other addresses. They have seen later states of each other, but nobody calls them.
-        let is_believed = origin == Origin::Reply || registry.recognizes(peer.node, &greeting.mark);
+        let is_believed =
+            origin == Origin::Reply || is_stranger || registry.recognizes(peer.node, &greeting.mark);
         if !is_stale && !shows_fork {
             let is_witness = is_believed && own.is_barred() && self.has_seen_later_state(peer, &mark);
             return if is_witness { Testimony::Stale } else { Testimony::NoObjection };
@@ -128,6 +131,26 @@ mod tests {
             };
             assert_eq!(store.hear(&own, &witness, Origin::Reply), Testimony::Forked);
             assert_eq!(store.registry.generation(), 1);
+        }
+    }
+
+    #[test]
+    fn a_caller_that_has_restarted_is_verified_only_if_it_is_a_member() {
+        let mark = Some(Mark { store: 7, ..Mark::default() });
+        let recollection = Some(Recollection { node: 1, mark, ..Recollection::default() });
+        let greeting = Some(Greeting { recollection, ..Greeting::default() });
+        let caller = Summary {
+            extension: Some(Extension { greeting, ..Extension::default() }.into()),
+            ..node(4, Role::Follower, &[(2, 9, 1)])
+        };
+        let unverified = Testimony::Unverified { shows_fork: false };
+        for (voters, testimony) in [(&[1, 4][..], unverified), (&[], unverified), (&[1, 2], Testimony::Stale)]
+        {
+            let mut store = StoreCore::default();
+            store.registry.stores.marks.insert(4, Mark { epoch: 1, timeline: 5, ..Mark::default() });
+            let mut own = node(1, Role::Follower, &[(2, 5, 1)]);
+            own.members.voters = voters.iter().copied().collect();
+            assert_eq!(store.hear(&own, &caller, Origin::Request), testimony, "{voters:?}");
         }
     }
 }
