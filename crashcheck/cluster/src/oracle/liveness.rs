@@ -53,6 +53,8 @@ impl Outage<'_> {
             Verdict::Excused(Excuse::FullOfUncommitted)
         } else if let Some(recoverable) = self.witnessed_loss(&voting) {
             self.judge_loss(recoverable)
+        } else if let Some(excuse) = self.obstacle().filter(|_| self.is_replacement_ahead(&voting)) {
+            Verdict::Excused(excuse)
         } else if self.can_serve(&intact) {
             Verdict::Failed(Kind::Unavailable, format!("nodes {intact:?} are intact and a quorum"))
         } else if let Some(excuse) = self.obstacle() {
@@ -62,12 +64,19 @@ impl Outage<'_> {
         }
     }
 
+    /// Whether a replacement has committed entries that no voter has. The voters then wait for them.
+    fn is_replacement_ahead(&self, voting: &Nodes) -> bool {
+        let longest = voting.iter().map(|node| self.holdings[node].last_index()).max();
+        longest.is_some_and(|longest| {
+            self.holdings.values().any(|it| it.is_recovering() && it.commit() > longest)
+        })
+    }
+
     /// What is recoverable, if acknowledged entries are gone and a replacement's commit index shows that to the voters.
     fn witnessed_loss(&self, voting: &Nodes) -> Option<u64> {
-        let longest = voting.iter().map(|node| self.holdings[node].last_index()).max()?;
-        let is_witnessed = self.holdings.values().any(|it| it.is_recovering() && it.commit() > longest);
         let recoverable = recoverable_index(self.env, self.group, &self.holdings);
-        (is_witnessed && recoverable < self.env.acknowledged(self.group)).then_some(recoverable)
+        let is_lost = recoverable < self.env.acknowledged(self.group);
+        (is_lost && self.is_replacement_ahead(voting)).then_some(recoverable)
     }
 
     /// Judges a group whose quorum needs a damaged node.

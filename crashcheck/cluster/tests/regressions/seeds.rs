@@ -89,6 +89,9 @@ const SEEDS: &[(Framework, u64, &str)] = &[
     (RaftRs, 39_014_372, "an entry is destroyed in all five logs, and only an external state has it"),
     (Openraft09, 40_008_729, "a reverted sole voter is elected as often as it keeps the ends of terms"),
     (RaftRs, 42_010_848, "a node is reverted to an image whose last write is destroyed"),
+    (Openraft09, 46_004_858, "a peer repairs itself within one tick of its start"),
+    (Openraft09, 46_006_566, "only a restored node's own snapshot, to which there is no access, has a write"),
+    (Openraft09, 46_006_743, "the witness was removed before the image, and added again afterwards"),
     (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
 ];
 
