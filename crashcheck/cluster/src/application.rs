@@ -71,6 +71,8 @@ pub(crate) struct View {
     pub(crate) is_running: bool,
     /// How often Raft was started since the group was opened.
     pub(crate) starts: u64,
+    /// How often corruption was repaired since then. Only openraft's supervisor counts that.
+    pub(crate) repairs: u64,
     /// The term in which the node considers itself the leader.
     pub(crate) leads: Option<u64>,
     /// The index of the state machine in memory, or 0 if there is none.

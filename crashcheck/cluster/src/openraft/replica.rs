@@ -96,6 +96,7 @@ impl Replica {
         View {
             is_running: raft.is_some(),
             starts,
+            repairs: status.repairs,
             leads: raft.as_ref().and_then(term),
             applied: if has_machine { lock(&self.contents()).state.applied } else { unsaved },
             waiting: status.waiting,

@@ -178,16 +178,7 @@ impl Context {
         // A replacement runs Raft only for such a peer, and fails if it is asked to vote.
         let stored = self.env.process(self.node).and_then(|process| process.stored(group));
         let is_recovering = stored.is_some_and(|status| status.recovering);
-        // A peer can find and repair its corruption between its start and the oracle's next look.
-        let has_just_started = |peer: &Process| {
-            let Context { node, disk, started_at, .. } = &*peer.context;
-            *node != self.node
-                && disk.exposure().media_fault
-                && self.env.now() < *started_at + Duration::from_secs(1)
-        };
-        let has_corrupt_peer =
-            self.has_had_corrupt_peer(group) || self.env.processes().iter().any(has_just_started);
-        let is_for_peer = (!has_failed || is_recovering) && has_corrupt_peer;
+        let is_for_peer = (!has_failed || is_recovering) && self.has_had_corrupt_peer(group);
         let excuse = (exposure.media_fault || is_for_peer).then_some(Excuse::ReportedDamage);
         let excuse = excuse.or(exposure.no_space.then_some(Excuse::NoResources));
         self.judge(group, excuse, format_args!("Raft starts again: {why}"));

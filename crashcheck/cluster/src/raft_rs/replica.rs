@@ -132,6 +132,7 @@ impl Replica {
         View {
             is_running: raft.is_some(),
             starts: self.starts,
+            repairs: 0,
             leads: raft.filter(|raft| raft.state == StateRole::Leader).map(|raft| raft.term),
             applied: if self.starts > 0 { self.machine.state.applied } else { 0 },
             waiting: self.waiting.clone(),

@@ -45,6 +45,7 @@ pub(super) struct Placement {
     /// What the operator saw last.
     condition: String,
     was_damaged: bool,
+    repairs: u64,
     was_recovering: bool,
 }
 
@@ -60,6 +61,7 @@ impl Placement {
             self.is_declared = true;
             process.application.engine().create_new_group(GroupId(group))?;
         }
+        self.repairs = 0;
         self.is_new = false;
         self.vouches = false;
         process.application.open_group(group, &self.first_voters)
@@ -91,7 +93,10 @@ impl Placement {
             self.established_at.get_or_insert(env.now());
         }
         let snapshots = process.stored(env.config.snapshot_group(group).0);
-        if !status.lost.is_empty() || snapshots.is_some_and(|status| !status.lost.is_empty()) {
+        // Corruption may be found and repaired between two looks.
+        let was_repaired = std::mem::replace(&mut self.repairs, view.repairs) < view.repairs;
+        if was_repaired || !status.lost.is_empty() || snapshots.is_some_and(|status| !status.lost.is_empty())
+        {
             env.history(group, |history| history.corrupt_at.insert(process.context.node, env.now()));
         }
         if std::mem::replace(&mut self.was_damaged, !status.lost.is_empty()) && status.lost.is_empty() {
