@@ -420,7 +420,9 @@ impl<V: Vfs> Supervisor<V> {
         match self.owner()? {
             Owner::NoOtherMember => {}
             Owner::OtherMember(fault) => return Err(std::io::Error::other(fault).into()),
-            Owner::Unknown => return Err(raft::StorageError::Unavailable.into()),
+            Owner::Unknown => {
+                return Err(std::io::Error::other("the log is corrupt; the next steps repair it").into());
+            }
         }
         let may_have_lost_end = !progress.has_run && self.core.was_in_doubt();
         self.group.check_external_state(may_have_lost_end).inspect_err(|_| self.core.compare_again())?;

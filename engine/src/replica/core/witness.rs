@@ -57,7 +57,7 @@ impl StoreCore {
         let is_about_this_node =
             !conflicts || shows_fork || mark.store == registry.own.store || own.has_diverged_from(peer);
         let is_stale = is_about_this_node && registry.is_accused_by(peer.node, &mark);
-        // A node was removed before this store's image, and added again since. It has no address at which to verify it.
+        // An old copy has no address for a member that was added after it was made, and so cannot call that member back.
         let is_stranger = !own.members.voters.is_empty() && !own.members.contains(peer.node);
         // Copies of all volumes were started at other addresses. They have seen later states of each other, but nobody calls them.
         let is_believed =
@@ -111,16 +111,18 @@ mod tests {
     use crate::replica::greeting::{Greeting, Recollection};
     use crate::replica::summary::tests::node;
 
-    #[test]
-    fn each_group_of_a_store_that_has_begun_again_yields_to_the_witness() {
+    /// Node 4, which has seen node 1 with store 7.
+    fn witness_of_other_store() -> Summary {
         let mark = Some(Mark { store: 7, ..Mark::default() });
         let recollection = Some(Recollection { node: 1, mark, ..Recollection::default() });
         let greeting = Some(Greeting { recollection, ..Greeting::default() });
-        let witness = Summary {
-            history: Some(1),
-            extension: Some(Extension { greeting, ..Extension::default() }.into()),
-            ..node(4, Role::Follower, &[(2, 9, 1)])
-        };
+        let extension = Some(Extension { greeting, ..Extension::default() }.into());
+        Summary { extension, ..node(4, Role::Follower, &[(2, 9, 1)]) }
+    }
+
+    #[test]
+    fn each_group_of_a_store_that_has_begun_again_yields_to_the_witness() {
+        let witness = Summary { history: Some(1), ..witness_of_other_store() };
         let mut store = StoreCore::default();
         for is_stale in [false, true] {
             let own = Summary {
@@ -136,13 +138,7 @@ mod tests {
 
     #[test]
     fn a_caller_that_has_restarted_is_verified_only_if_it_is_a_member() {
-        let mark = Some(Mark { store: 7, ..Mark::default() });
-        let recollection = Some(Recollection { node: 1, mark, ..Recollection::default() });
-        let greeting = Some(Greeting { recollection, ..Greeting::default() });
-        let caller = Summary {
-            extension: Some(Extension { greeting, ..Extension::default() }.into()),
-            ..node(4, Role::Follower, &[(2, 9, 1)])
-        };
+        let caller = witness_of_other_store();
         let unverified = Testimony::Unverified { shows_fork: false };
         for (voters, testimony) in [(&[1, 4][..], unverified), (&[], unverified), (&[1, 2], Testimony::Stale)]
         {
