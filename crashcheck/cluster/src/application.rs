@@ -77,6 +77,8 @@ pub(crate) struct View {
     pub(crate) leads: Option<u64>,
     /// The index of the state machine in memory, or 0 if there is none.
     pub(crate) applied: u64,
+    /// The index of the snapshot that a raft-rs follower has requested, or 0.
+    pub(crate) requested_snapshot: u64,
     /// Why the supervisor does not start Raft.
     pub(crate) waiting: Option<String>,
     /// The supervisor has given up.

@@ -76,6 +76,9 @@ pub enum Excuse {
     MayBeCommitted,
     /// A node that the quorum needs has no space for the uncommitted log. Only freeing space helps.
     FullOfUncommitted,
+    /// A raft-rs follower that the quorum needs takes no entry until it gets a snapshot, which its leader has yet to commit.
+    /// That happens with any storage.
+    SnapshotRequested,
     /// A repair or a catch-up involves a node that has no supervisor.
     NoSupervisor,
     /// The adapter needs a snapshot, and the application gives it only the log.

@@ -99,6 +99,7 @@ impl Replica {
             repairs: status.repairs,
             leads: raft.as_ref().and_then(term),
             applied: if has_machine { lock(&self.contents()).state.applied } else { unsaved },
+            requested_snapshot: 0,
             waiting: status.waiting,
             end: lock(&self.end).clone(),
         }

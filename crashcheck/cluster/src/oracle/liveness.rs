@@ -51,6 +51,8 @@ impl Outage<'_> {
             Verdict::Excused(Excuse::UnsettledMembership)
         } else if !self.can_serve(&voting.iter().copied().filter(|node| !self.is_full(*node)).collect()) {
             Verdict::Excused(Excuse::FullOfUncommitted)
+        } else if !self.can_serve(&(&voting - &self.awaiting_uncommitted_snapshot())) {
+            Verdict::Excused(Excuse::SnapshotRequested)
         } else if let Some(recoverable) = self.witnessed_loss(&voting) {
             self.judge_loss(recoverable)
         } else if let Some(excuse) = self.obstacle().filter(|_| self.is_replacement_ahead(&voting)) {
@@ -62,6 +64,16 @@ impl Outage<'_> {
         } else {
             self.judge_damage()
         }
+    }
+
+    /// The followers that have requested a snapshot beyond their leader's commit index.
+    fn awaiting_uncommitted_snapshot(&self) -> Nodes {
+        let view = |node: &u64| self.env.process(*node)?.application.view(self.group);
+        let leads = |node: &&u64| view(node).is_some_and(|view| view.leads.is_some());
+        let commit = self.holdings.keys().filter(leads).map(|node| self.holdings[node].commit()).max();
+        let is_waiting =
+            |node: &u64| view(node).zip(commit).is_some_and(|(it, commit)| it.requested_snapshot > commit);
+        self.holdings.keys().copied().filter(is_waiting).collect()
     }
 
     /// Whether a replacement has committed entries that no voter has. The voters then wait for them.

@@ -135,6 +135,7 @@ impl Replica {
             repairs: 0,
             leads: raft.filter(|raft| raft.state == StateRole::Leader).map(|raft| raft.term),
             applied: if self.starts > 0 { self.machine.state.applied } else { 0 },
+            requested_snapshot: raft.map_or(0, |raft| raft.pending_request_snapshot),
             waiting: self.waiting.clone(),
             end: self.end.clone(),
         }
