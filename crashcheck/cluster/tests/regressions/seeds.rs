@@ -93,6 +93,11 @@ const SEEDS: &[(Framework, u64, &str)] = &[
     (Openraft09, 46_006_566, "only a restored node's own snapshot, to which there is no access, has a write"),
     (Openraft09, 46_006_743, "the witness was removed before the image, and added again afterwards"),
     (RaftRs, 48_016_564, "the quorum comes to need a follower that has requested a snapshot"),
+    (
+        Openraft010,
+        49_000_242,
+        "the peer has purged the first of two corrupt entries, and must learn that the second is committed",
+    ),
     (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
 ];
 

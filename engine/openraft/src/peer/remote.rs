@@ -22,12 +22,14 @@ pub(crate) struct Remote<'a, T, V: Vfs, P> {
     purpose: Purpose,
     /// A copy has arrived, but could not be stored.
     pub(crate) has_store_failed: bool,
+    /// The last index that the peer is known to have purged.
+    pub(crate) purged: u64,
     types: PhantomData<fn() -> T>,
 }
 
 impl<'a, T, V: Vfs, P> Remote<'a, T, V, P> {
     pub(crate) fn new(group: &'a Arc<Group<V>>, transport: &'a mut P, purpose: Purpose) -> Self {
-        Self { group, transport, purpose, has_store_failed: false, types: PhantomData }
+        Self { group, transport, purpose, has_store_failed: false, purged: 0, types: PhantomData }
     }
 }
 
@@ -39,8 +41,13 @@ impl<T: Types, V: Vfs, P: Transport> Peer for Remote<'_, T, V, P> {
     }
 
     async fn entries(&mut self, range: RangeInclusive<u64>) -> io::Result<Vec<Entry>> {
-        let entries =
-            self.group.fetch::<T>(self.transport, (range.start() - 1, *range.end()), self.purpose).await?;
+        let after = range.start() - 1;
+        let last = *range.end();
+        let mut entries = self.group.fetch::<T>(self.transport, (after, last), self.purpose).await?;
+        // A peer sends nothing of a range whose start it has purged, but a repair can use the rest.
+        if entries.is_none() && self.purpose == Purpose::Repair && (after + 1..last).contains(&self.purged) {
+            entries = self.group.fetch::<T>(self.transport, (self.purged, last), self.purpose).await?;
+        }
         match self.group.encode::<T>(&entries.unwrap_or_default()) {
             // A snapshot can repair what this store cannot encode.
             Err(_) if self.purpose == Purpose::Repair => Ok(Vec::new()),

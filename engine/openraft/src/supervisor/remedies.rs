@@ -126,6 +126,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                 };
                 let mut link = self.link(peer, call)?;
                 let mut remote = Remote::<R::Types, V, _>::new(group, &mut link, purpose);
+                remote.purged = self.core.purged_by(peer);
                 return self.core.perform(task, peer, &mut remote, self).await;
             }
             Remedy::CommitToken { peer } => {

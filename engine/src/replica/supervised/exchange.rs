@@ -267,6 +267,11 @@ impl Supervised {
         lock(&self.state).core.summary_of(node).cloned()
     }
 
+    /// The last index that a peer has purged, or 0 if it has not answered in this step.
+    pub fn purged_by(&self, node: u64) -> u64 {
+        lock(&self.state).core.summary_of(node).map_or(0, |peer| peer.purged)
+    }
+
     /// Whether a peer that has answered in this step can reply in pages.
     pub fn sends_pages(&self, node: u64) -> bool {
         lock(&self.state).core.summary_of(node).is_some_and(|peer| peer.extension.is_some())
