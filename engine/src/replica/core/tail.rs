@@ -108,8 +108,14 @@ impl GroupCore {
             Lag::Noted { own_commit, due, .. } if own_commit == self.commit => due,
             _ => self.seconds + capacity("wait for a leader", 2..=LAG_SECONDS) as u32,
         };
-        self.lag =
-            Lag::Noted { own_commit: self.commit, peer_purged: peer.purged, due, asked_at: self.seconds };
+        // Several peers may ask in one second, and one that still has the entries is enough.
+        let peer_purged = match self.lag {
+            Lag::Noted { peer_purged, asked_at, .. } if asked_at == self.seconds => {
+                peer_purged.min(peer.purged)
+            }
+            _ => peer.purged,
+        };
+        self.lag = Lag::Noted { own_commit: self.commit, peer_purged, due, asked_at: self.seconds };
     }
 
     /// Makes the next step of a stopped group take whatever its peers' logs have beyond its own.
