@@ -60,6 +60,11 @@ impl Process {
         is_stale(raw(self.application.engine()), GroupId(group))
     }
 
+    pub(crate) fn has_diverged(&self, group: u64) -> bool {
+        let history = self.application.engine().record(GroupId(group), "seawall/history");
+        history.is_ok_and(|record| record.is_some_and(|it| it.starts_with(&[0; 8])))
+    }
+
     pub(crate) fn term(&self, group: u64, index: u64) -> Option<u64> {
         self.application.engine().term(GroupId(group), Index(index)).ok().map(|term| term.0)
     }

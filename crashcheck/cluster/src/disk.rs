@@ -23,6 +23,8 @@ pub(crate) struct Exposure {
     pub(crate) media_fault: bool,
     /// It is a copy, or has taken the place of another disk.
     pub(crate) amnesia: bool,
+    /// A process has died while it could open no file, so `PEERS` may lack a meeting.
+    pub(crate) may_lack_meeting: bool,
 
     /// These three are cleared at the first start after the fault has ended.
     pub(crate) bad_sector: bool,
@@ -92,10 +94,24 @@ impl Disk {
 
     /// A disk with another store, and a copy of the application's own storage.
     pub(crate) fn with_store(&self, vfs: MemVfs) -> Self {
-        let Inner { is_limited, generation, exposure, ref saved, ref in_damaged_image, .. } =
-            *lock(&self.inner);
+        let Inner {
+            is_limited,
+            denied_descriptors,
+            generation,
+            exposure,
+            ref saved,
+            ref in_damaged_image,
+            ..
+        } = *lock(&self.inner);
         let bad_sector = !vfs.bad_sectors().is_empty();
-        let exposure = Exposure { bad_sector, no_space: is_limited, no_descriptors: false, ..exposure };
+        let may_lack_meeting = exposure.may_lack_meeting || denied_descriptors > 0;
+        let exposure = Exposure {
+            bad_sector,
+            no_space: is_limited,
+            no_descriptors: false,
+            may_lack_meeting,
+            ..exposure
+        };
         let saved = saved.clone();
         let in_damaged_image = in_damaged_image.clone();
         Self::attach(

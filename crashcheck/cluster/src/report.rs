@@ -70,7 +70,8 @@ pub enum Excuse {
     StorePoisoned,
     /// The last copy is a state machine whose log had already been switched to a newer snapshot, which is corrupt. Or it is in
     /// the log of a backup that lacks the state before that log, or in the application's record in a store that must catch up.
-    /// Or it is an external state of raft-rs whose last entry is in no intact log.
+    /// Or it is an external state of raft-rs whose last entry is in no intact log, or a restored snapshot of openraft that is
+    /// ahead of its log.
     StateBeforeLog,
     /// A corrupt entry has no copy, and the running nodes cannot prove that it was not committed.
     MayBeCommitted,
@@ -89,6 +90,8 @@ pub enum Excuse {
     Unwitnessed,
     /// A node has been away for more terms than the others keep for it, and is refused. The run ends.
     TermForgotten,
+    /// A node could not record a meeting, and has since dropped the timeline of that peer's mark. It counts as stale. The run ends.
+    MeetingForgotten,
     /// The only member that had the history id was removed, and is added again with its data. The run ends.
     HistoryIdRemoved,
     /// A call failed, or Raft stopped, on a node that had just learnt that its store is old.

@@ -15,7 +15,14 @@ use crate::report::{Event, Excuse, Kind};
 impl Context {
     /// Fails the run, unless the process is dead.
     pub(crate) fn fail(&self, kind: Kind, group: u64, text: impl Display) {
-        if self.is_alive() {
+        let is_refusal = matches!(kind, Kind::Unexplained | Kind::NeedlessRefusal | Kind::OtherHistory);
+        let is_stale =
+            || self.env.process(self.node).is_some_and(|it| it.is_stale(group) || it.has_diverged(group));
+        if is_refusal && self.may_have_forgotten_meeting() && is_stale() {
+            self.env
+                .excuse(Excuse::MeetingForgotten, format_args!("node {}, group {group}: {text}", self.node));
+            self.env.end();
+        } else if self.is_alive() {
             self.env.fail_in(
                 group,
                 Some(self.node),
@@ -23,6 +30,13 @@ impl Context {
                 format_args!("node {}, group {group}: {text}", self.node),
             );
         }
+    }
+
+    /// A store that has dropped the timeline of a peer's mark needs its record of their last meeting. Only a shrunk list of
+    /// timelines is short enough for that.
+    fn may_have_forgotten_meeting(&self) -> bool {
+        let exposure = self.disk.exposure();
+        exposure.may_lack_meeting && !exposure.amnesia && self.env.config.shrinks_capacities
     }
 
     fn judge(&self, group: u64, excuse: Option<Excuse>, text: impl Display) {
@@ -61,11 +75,22 @@ impl Context {
             {
                 Some(Excuse::ReportedDamage)
             }
+            // Its open has reported the loss of the log's end, and it was to apply the rest for a corrupt peer.
+            Error::CommitOutOfRange { group, offered, last, .. }
+                if offered > last
+                    && exposure.media_fault
+                    && self.is_recovering(group.0)
+                    && self.has_had_corrupt_peer(group.0) =>
+            {
+                Some(Excuse::ReportedDamage)
+            }
             // A crash interrupted the bootstrap after the application's install, and a restore has dropped the record of that. The
             // next step fetches a peer's snapshot.
             Error::CommitOutOfRange { offered: Index(1), last: Index(0), .. } if exposure.amnesia => {
                 Some(Excuse::ReportedDamage)
             }
+            // The gate closes before the next step records that the group is stale.
+            Error::Recovering { .. } if self.may_have_forgotten_meeting() => Some(Excuse::OldCopy),
             // A replacement that applies its log for a corrupt peer must not vote.
             Error::Recovering { group } if self.has_had_corrupt_peer(group.0) => Some(Excuse::ReportedDamage),
             Error::Recovering { group } if self.may_have_gone_on_alone(group.0) => Some(Excuse::OldCopy),
@@ -76,6 +101,11 @@ impl Context {
             }
             _ => None,
         }
+    }
+
+    fn is_recovering(&self, group: u64) -> bool {
+        let stored = self.env.process(self.node).and_then(|process| process.stored(group));
+        stored.is_some_and(|status| status.recovering)
     }
 
     /// Whether another node has known of corruption in this group while this process ran.
@@ -99,7 +129,8 @@ impl Context {
             .any(|it| it.node == self.node && it.group == group && it.opened_at == now && !it.saw_tear)
     }
 
-    fn has_peer_forgotten(&self, group: u64, index: u64) -> bool {
+    /// Whether another node has lost this entry without a trace.
+    pub(crate) fn has_peer_forgotten(&self, group: u64, index: u64) -> bool {
         let has_forgotten = |it: &LostTail| it.is_excused == Some(true) && it.index >= index;
         lock(&self.env.lost_tails)
             .iter()
@@ -170,15 +201,16 @@ impl Context {
     /// Checks a stop of openraft, which does not keep the type of its cause.
     pub(crate) fn check_restart(&self, group: u64, has_failed: bool, why: impl Display) {
         let exposure = self.disk.exposure();
-        // The node may have learnt that it is stale only after its start.
-        if (exposure.amnesia && !has_failed) || self.may_have_gone_on_alone(group) {
+        // The node may have learnt that it is stale only after its start. One that was just added again may have got an old
+        // request, which tells of its earlier replica.
+        let is_new =
+            || self.env.history(group, |history| history.was_recently_absent(self.node, self.env.now()));
+        if (!has_failed && (exposure.amnesia || is_new())) || self.may_have_gone_on_alone(group) {
             return;
         }
         // A supervisor also restarts Raft for a damaged peer, so that the peer can discard an entry.
         // A replacement runs Raft only for such a peer, and fails if it is asked to vote.
-        let stored = self.env.process(self.node).and_then(|process| process.stored(group));
-        let is_recovering = stored.is_some_and(|status| status.recovering);
-        let is_for_peer = (!has_failed || is_recovering) && self.has_had_corrupt_peer(group);
+        let is_for_peer = (!has_failed || self.is_recovering(group)) && self.has_had_corrupt_peer(group);
         let excuse = (exposure.media_fault || is_for_peer).then_some(Excuse::ReportedDamage);
         let excuse = excuse.or(exposure.no_space.then_some(Excuse::NoResources));
         self.judge(group, excuse, format_args!("Raft starts again: {why}"));

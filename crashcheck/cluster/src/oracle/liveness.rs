@@ -134,6 +134,13 @@ impl Outage<'_> {
             if is_external && has_lost_end && holding.snapshot > holding.last_index() {
                 holding.snapshot = 0;
             }
+            // A backup of openraft drops the entries that are not recorded as committed, even if its snapshot covers them.
+            if holding.is_recovering()
+                && self.env.config.framework != Framework::RaftRs
+                && holding.snapshot > holding.last_index()
+            {
+                holding.snapshot = 0;
+            }
             // A backup without its first state cannot be replayed. Its entries can only repair those that a peer's log has too.
             if holding.is_recovering() && holding.snapshot.max(holding.machine) < holding.purged() {
                 let is_in_other_log = |index: &u64| {

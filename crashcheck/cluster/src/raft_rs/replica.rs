@@ -153,6 +153,16 @@ impl Replica {
                 .excuse(Excuse::ReportedDamage, format_args!("node {}: {error}", self.context.node));
             return None;
         }
+        // The peers have committed another entry in the place of one that they had lost, and this node has applied.
+        if let Some(&UsageError::StateMachineDiverged { applied, .. }) = usage_error(&error)
+            && self.context.has_peer_forgotten(self.id, applied)
+        {
+            self.context
+                .env
+                .excuse(Excuse::AboveWatermark, format_args!("node {}: {error}", self.context.node));
+            self.context.env.end();
+            return None;
+        }
         let cause = engine_error(&error);
         self.context.check_error(self.id, cause, &error);
         let excuse = cause.and_then(|cause| self.context.excuse_for(cause));
@@ -264,6 +274,10 @@ impl Replica {
         let Machine { state, conf } = &self.machine;
         // The state machine has not been loaded yet, or a repair has overtaken it.
         if state.applied < self.group.applied()?.max(self.context.disk.saved_index(self.id)).max(1) {
+            return Ok(());
+        }
+        // Its start was refused, and its snapshot would be too.
+        if self.starts == 0 && state.applied > self.group.last_index()? {
             return Ok(());
         }
         let is_wanted = self.group.snapshot_wanted().is_some() || !self.group.lost().is_empty();

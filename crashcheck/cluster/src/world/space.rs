@@ -46,26 +46,32 @@ impl World {
         self.restart_blocked_nodes().await;
     }
 
-    /// openraft cannot purge while an append waits for space, and the adapter can only if the snapshot is in the store. So if such
-    /// an application keeps its Raft, the operator must restart it.
+    /// While an append waits for space, openraft can neither build a snapshot nor purge. The adapter can only purge up to a snapshot
+    /// that is in the store. So if the application keeps its Raft, the operator may have to restart it.
     async fn restart_blocked_nodes(&mut self) {
         let config = &self.env.config;
         let mut nodes = self.running_members(self.group);
-        nodes.retain(|id| {
-            config.framework != Framework::RaftRs
-                && config.has_own_snapshots(*id)
-                && config.habits(*id).keeps_raft
-        });
+        nodes.retain(|id| config.framework != Framework::RaftRs && config.habits(*id).keeps_raft);
         if nodes.is_empty() {
             return;
         }
         self.wait(COMPACTION_TIMEOUT).await;
         for id in nodes {
             let view = self.env.process(id).and_then(|it| it.application.view(self.group));
-            if view.is_some_and(|view| view.waiting.is_some()) {
+            let cannot_purge = self.env.config.has_own_snapshots(id) || self.has_purged_all_it_can(id);
+            if cannot_purge && view.is_some_and(|view| view.waiting.is_some()) {
                 self.crash(id, Exit::Kill, Some(Duration::ZERO));
             }
         }
+    }
+
+    /// Whether a node has purged all that its stored snapshot covers.
+    fn has_purged_all_it_can(&self, id: u64) -> bool {
+        let config = &self.env.config;
+        let snapshot =
+            self.stored(id, config.snapshot_group(self.group).0).and_then(|status| status.snapshot);
+        let covered = snapshot.map_or(0, |pointer| config.covered_by(pointer));
+        self.stored(id, self.group).is_some_and(|status| status.purged.index.0 >= covered)
     }
 
     fn starts(&self, node: u64) -> u64 {

@@ -98,6 +98,13 @@ const SEEDS: &[(Framework, u64, &str)] = &[
         49_000_242,
         "the peer has purged the first of two corrupt entries, and must learn that the second is committed",
     ),
+    (RaftRs, 50_008_201, "a replay is refused, because the log has lost an entry that the state machine has"),
+    (Openraft09, 52_002_961, "a kept Raft waits for space before it has built a snapshot"),
+    (Openraft09, 52_003_176, "only a restored snapshot that is ahead of its log has a write"),
+    (Openraft09, 52_004_214, "a member that was just added again gets an old request"),
+    (RaftRs, 53_002_101, "a meeting cannot be recorded, and its timeline is dropped"),
+    (RaftRs, 55_002_356, "of two corrupt peers, the one that calls last has purged the entry that is needed"),
+    (RaftRs, 56_013_550, "the peers replace an entry that only one state machine still has"),
     (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
 ];
 
