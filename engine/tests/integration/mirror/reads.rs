@@ -79,23 +79,33 @@ fn a_scrub_of_a_replaced_segment_does_not_wait_for_a_hung_member() {
     });
 }
 
-/// The disk stays hung until the reads have returned, so a read that waits for it never ends.
+/// Returns whether the hung member was taken out of service. The disk stays hung until the reads have returned, so a read that
+/// waits for it never ends.
+fn read_from_hung_disk(mode: MirrorMode, call: CallKind) -> bool {
+    let (disks, engine) =
+        with_sparse_segment(Mirror { patience: Duration::from_millis(250), ..patient(mode) });
+    engine.maintain().unwrap();
+    until_idle(&engine, Side::First);
+    let hold = disks[Side::First].hang(move |made| made.kind == call);
+    assert_readable(&engine, &format!("{mode:?}, {call:?} hangs"));
+    assert!(hold.has_begun(), "reads start on the first member");
+    let Some(fault) = out(&engine) else { return false };
+    assert_eq!(fault, (Side::First, SideFault::Stalled));
+    engine.append(QUIET, &[LOG.entry(2)]).unwrap();
+    drop(hold);
+    until(|| out(&engine).is_none());
+    true
+}
+
 #[test]
 fn a_read_of_a_hung_disk_is_answered_by_the_other_member() {
     for mode in MODES {
         for call in [CallKind::Open, CallKind::Read] {
-            let (disks, engine) =
-                with_sparse_segment(Mirror { patience: Duration::from_millis(250), ..patient(mode) });
-            // A member that completes background work while the read hangs stays in service.
-            engine.maintain().unwrap();
-            until_idle(&engine, Side::First);
-            let hold = disks[Side::First].hang(move |made| made.kind == call);
-            assert_readable(&engine, &format!("{mode:?}, {call:?} hangs"));
-            assert!(hold.has_begun(), "reads start on the first member");
-            assert_eq!(out(&engine), Some((Side::First, SideFault::Stalled)));
-            engine.append(QUIET, &[LOG.entry(2)]).unwrap();
-            drop(hold);
-            until(|| out(&engine).is_none());
+            // A member that happens to complete background work while the read hangs stays in service.
+            assert!(
+                (0..5).any(|_| read_from_hung_disk(mode, call)),
+                "{mode:?}, {call:?}: it stays in service"
+            );
         }
     }
 }
