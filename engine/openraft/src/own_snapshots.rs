@@ -116,7 +116,12 @@ impl<V: Vfs> Group<V> {
         if staged
             .is_none_or(|staged| staged.id.index < last.map_or(Index(0), |last| last.of_snapshot().index))
         {
-            self.save_snapshot(last, &meta, |out| io::copy(&mut content, out).map(drop))?;
+            let saved = self.save_snapshot(last, &meta, |out| io::copy(&mut content, out).map(drop));
+            // A founding would take the empty group for a lost snapshot.
+            if saved.is_err() && staged.is_none() {
+                drop(self.engine.remove_group(self.snapshot_group()));
+            }
+            saved?;
         }
         self.replica.manifest().map_err(io_error)
     }
