@@ -44,6 +44,7 @@ use seawall_format::types::GroupId;
 use super::Fault;
 use super::configuration::Configuration;
 use super::extension::Notice;
+use super::leaderships::Leadership;
 use super::summary::{Role, Summary};
 use contacts::Contact;
 pub(super) use gate::Hold;
@@ -102,6 +103,8 @@ pub(super) struct GroupCore {
     pub(super) current_in: Option<u64>,
     /// A peer has seen this node take part with another replica of the group.
     pub(super) had_earlier_replica: bool,
+    /// The first leadership that a peer has reported for this log's last entry, while this node has recorded none.
+    first_offer: Option<Leadership>,
     /// The next step must hear all peers, even if the group is healthy.
     must_inquire: bool,
     /// The last remedy has read all that a new state machine would be loaded from.
@@ -135,6 +138,7 @@ impl GroupCore {
             contacts: Vec::new(),
             is_listed: false,
             had_earlier_replica: false,
+            first_offer: None,
             current_in: None,
             must_inquire: false,
             has_just_verified: false,

@@ -105,6 +105,12 @@ const SEEDS: &[(Framework, u64, &str)] = &[
     (RaftRs, 53_002_101, "a meeting cannot be recorded, and its timeline is dropped"),
     (RaftRs, 55_002_356, "of two corrupt peers, the one that calls last has purged the entry that is needed"),
     (RaftRs, 56_013_550, "the peers replace an entry that only one state machine still has"),
+    (
+        RaftRs,
+        56_010_199,
+        "an old group's member returns while the new group's first leader waits after a crash",
+    ),
+    (Openraft010, 58_001_391, "a snapshot for a peer does not fit, and a cluster is founded from that node"),
     (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
 ];
 

@@ -5,6 +5,7 @@ use super::waits::Wait;
 use super::{Facts, GroupCore, Library, Remedy, Step, StoreCore, Task};
 use crate::replica::Fault;
 use crate::replica::history::FIRST_ENTRY;
+use crate::replica::leaderships::Leadership;
 use crate::replica::summary::{Role, Summary};
 
 pub(super) const COMPARED_ENTRIES: u64 = 16;
@@ -105,11 +106,30 @@ impl GroupCore {
             own.history.is_none() && peer.history.is_some() && peer.greeting().is_some() && !is_related;
         let offers_leadership = peer.role == Role::Stopped && knows_term(peer) && !knows_term(own);
         let may_follow = self.is_running() || has_started;
+        if may_follow && self.contradicts_first_offer(own, peer) {
+            return true;
+        }
         if !(offers_id || offers_leadership) || !may_follow || own.last < FIRST_ENTRY.0 {
             self.waits.leader.take_if(|_| knows_term(own) && own.history.is_some());
             return false;
         }
         self.awaits(Wait::Leader, store)
+    }
+
+    /// Whether two peers name different leaderships for this log's last entry, and this peer is the second.
+    ///
+    /// The leader has crashed before this node learnt its id, and a member of another history returns. At most one of the two is
+    /// right, and no timeout shows which. The first has kept its place, and gives this node its record once it runs.
+    fn contradicts_first_offer(&mut self, own: &Summary, peer: &Summary) -> bool {
+        let last = own.extension.as_ref().map(|extension| extension.last).unwrap_or_default();
+        let is_of_last = |it: &Leadership| it.is_of(last.term, last.leader);
+        if last.index < FIRST_ENTRY.0 || own.leaderships().iter().any(is_of_last) {
+            return false;
+        }
+        let Some(offer) = peer.leaderships().iter().copied().find(is_of_last) else { return false };
+        let first = *self.first_offer.insert(self.first_offer.filter(is_of_last).unwrap_or(offer));
+        let is_own_leader = peer.role == Role::Leader && peer.term == last.term;
+        first.id != offer.id && !is_own_leader
     }
 
     /// Reports that a peer has another entry at this index.
