@@ -111,6 +111,12 @@ const SEEDS: &[(Framework, u64, &str)] = &[
         "an old group's member returns while the new group's first leader waits after a crash",
     ),
     (Openraft010, 58_001_391, "a snapshot for a peer does not fit, and a cluster is founded from that node"),
+    (RaftRs, 59_004_306, "the only intact first state is ahead of a restored, empty log"),
+    (
+        RaftRs,
+        61_000_933,
+        "a founder is corrupt, and its empty members restart next to one that was bootstrapped",
+    ),
     (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
 ];
 

@@ -74,7 +74,13 @@ pub(super) fn adoption(answer: &Answer, facts: &Facts, wants_commit: bool) -> Op
             || (theirs.term == own.term && theirs.leader != own.leader)
     });
     let has_committed_more = wants_commit && summary.commit > facts.commit;
-    if !(may_be_ahead || has_committed_more) || last <= facts.commit || has_old_log(summary) {
+    // A founder's members must stay empty. With the first state of one that was bootstrapped, they could elect a leader without it.
+    let is_only_bootstrapped = summary.is_recovering && last < FIRST_ENTRY.0;
+    if !(may_be_ahead || has_committed_more)
+        || last <= facts.commit
+        || has_old_log(summary)
+        || is_only_bootstrapped
+    {
         None
     } else if summary.purged > facts.commit {
         Some(Remedy::FetchSnapshot { peer, min_index: summary.purged })
