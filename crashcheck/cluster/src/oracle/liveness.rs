@@ -127,16 +127,12 @@ impl Outage<'_> {
             if cannot_save || (holding.corrupt_snapshot.is_some() && holding.snapshot < holding.purged()) {
                 holding.snapshot = 0;
             }
-            // raft-rs takes the term of an external snapshot from the log, which may have lost its end.
+            // A node offers no state that is ahead of its log. A restore drops the entries that are not recorded as committed,
+            // and the external state of raft-rs outlasts the loss of the log's end.
             let is_external =
                 self.env.config.framework == Framework::RaftRs && self.env.config.has_own_snapshots(*node);
             let has_lost_end = holding.is_in_doubt && holding.status.is_some() && !holding.is_damaged();
-            if is_external && has_lost_end && holding.snapshot > holding.last_index() {
-                holding.snapshot = 0;
-            }
-            // A backup of openraft drops the entries that are not recorded as committed, even if its snapshot covers them.
-            if holding.is_recovering()
-                && self.env.config.framework != Framework::RaftRs
+            if (holding.is_recovering() || (is_external && has_lost_end))
                 && holding.snapshot > holding.last_index()
             {
                 holding.snapshot = 0;
