@@ -98,6 +98,21 @@ fn sole_witness_of_commit(trouble: &Trouble, facts: &Facts) -> Option<u64> {
     trouble.summaries().find(|peer| peer.commit > longest.max(FIRST_ENTRY.0)).map(|peer| peer.node)
 }
 
+/// A peer that has committed entries which a quorum lacks, including this node. Some of those have lost them, and they could elect
+/// a leader without them.
+fn witness_against_quorum(trouble: &Trouble, facts: &Facts) -> Option<u64> {
+    let is_outvoted = |witness: &&Summary| {
+        let lacking = trouble.summaries().filter(|peer| !peer.is_recovering && peer.last < witness.commit);
+        witness.commit > facts.last.index.max(FIRST_ENTRY.0)
+            && witness.is_quorum(lacking.map(|peer| peer.node).chain([trouble.own.node]))
+    };
+    trouble
+        .summaries()
+        .filter(|peer| !peer.is_recovering && !trouble.has_leader())
+        .find(is_outvoted)
+        .map(|peer| peer.node)
+}
+
 impl GroupCore {
     /// Whether the group must not vote before it has heard the voters. An application that waits without limit also does that
     /// for a write that may have been destroyed without a trace.
@@ -189,7 +204,9 @@ impl GroupCore {
         if let Some(step) = trouble.untried(remedies) {
             return Err(step);
         }
-        if let Some(peer) = sole_witness_of_commit(trouble, facts).filter(|_| hold != Hold::Behind) {
+        let witness =
+            sole_witness_of_commit(trouble, facts).or_else(|| witness_against_quorum(trouble, facts));
+        if let Some(peer) = witness.filter(|_| hold != Hold::Behind) {
             Err(wait(Obstacle::CutWrite { absent: vec![peer] }))
         } else if self.must_await_voters(store) {
             self.await_voters(trouble, store, facts).map_err(wait)
