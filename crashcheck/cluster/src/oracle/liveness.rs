@@ -55,7 +55,9 @@ impl Outage<'_> {
             Verdict::Excused(Excuse::SnapshotRequested)
         } else if let Some(recoverable) = self.witnessed_loss(&voting) {
             self.judge_loss(recoverable)
-        } else if let Some(excuse) = self.obstacle().filter(|_| self.is_replacement_ahead(&voting)) {
+        } else if let Some(excuse) =
+            self.obstacle().filter(|_| self.is_replacement_ahead(&voting) || self.does_quorum_lack_commit())
+        {
             Verdict::Excused(excuse)
         } else if self.can_serve(&intact) {
             Verdict::Failed(Kind::Unavailable, format!("nodes {intact:?} are intact and a quorum"))
@@ -74,6 +76,14 @@ impl Outage<'_> {
         let is_waiting =
             |node: &u64| view(node).zip(commit).is_some_and(|(it, commit)| it.requested_snapshot > commit);
         self.holdings.keys().copied().filter(is_waiting).collect()
+    }
+
+    /// Whether a quorum lacks entries that another node has committed. Those that have crashed then wait for them.
+    fn does_quorum_lack_commit(&self) -> bool {
+        let commit = self.holdings.values().map(Holding::commit).max().unwrap_or(0);
+        self.env
+            .members(self.group)
+            .is_quorum(&self.nodes(|it| !it.is_recovering() && it.last_index() < commit))
     }
 
     /// Whether a replacement has committed entries that no voter has. The voters then wait for them.
@@ -126,6 +136,14 @@ impl Outage<'_> {
             let cannot_save = holding.is_recovering() && holding.is_state_in_record;
             if cannot_save || (holding.corrupt_snapshot.is_some() && holding.snapshot < holding.purged()) {
                 holding.snapshot = 0;
+            }
+            // For the same reason, an old copy cannot bring its state up to the snapshots that its peers need.
+            let is_old_copy =
+                holding.is_recovering() && holding.status.as_ref().is_some_and(|it| it.vote.is_some());
+            let needed = self.holdings.values().filter_map(|it| it.corrupt_snapshot).min();
+            if is_old_copy && needed.is_some_and(|needed| holding.snapshot.max(holding.machine) < needed) {
+                holding.snapshot = 0;
+                holding.machine = 0;
             }
             // A node offers no state that is ahead of its log. A restore drops the entries that are not recorded as committed,
             // and the external state of raft-rs outlasts the loss of the log's end.

@@ -298,10 +298,12 @@ impl World {
         } else if self.guards.is_some() && self.env.percent(50) {
             self.set_guard(id, None);
         }
-        // A founder that has met no member had the only copy. With the automatic intent, the empty nodes then begin a cluster.
+        // With the automatic intent, the empty nodes begin a cluster if this was a founder that has met no member. The only first
+        // member does so by itself, unless a witness calls.
+        let first = self.env.history(self.group, |history| history.memberships_from(0).remove(0));
         if self.env.config.launch == Launch::Auto
             && self.acknowledged(self.group) > 1
-            && self.are_all_others_empty(id)
+            && (self.are_all_others_empty(id) || first.voters == Nodes::from([id]))
         {
             self.witnesses.note_wipe(id);
         }

@@ -117,6 +117,9 @@ const SEEDS: &[(Framework, u64, &str)] = &[
         61_000_933,
         "a founder is corrupt, and its empty members restart next to one that was bootstrapped",
     ),
+    (RaftRs, 63_003_858, "the only first member is replaced while the other member is down"),
+    (Openraft010, 62_003_923, "four nodes cut an entry that the fifth has purged, and cannot give them"),
+    (RaftRs, 64_008_723, "only an old copy has an intact state, which is older than the corrupt snapshots"),
     (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
 ];
 
