@@ -11,6 +11,7 @@
 //! | `witness` | what a peer's memory of this store shows, and whether to believe it |
 //! | `gate` | whether a group may vote |
 //! | `rejoin`, `tail` | the proofs for an empty or stale store, and for one that may have lost its last write |
+//! | `lost_commit` | which commits such a store must never go on without |
 //! | `waits` | how long a silent witness is waited for |
 //! | `review` | whether the peers' histories and memberships let the node go on |
 //! | `repair` | the order of the remedies for corruption, and for a replacement |
@@ -23,6 +24,7 @@ mod discard;
 mod gate;
 mod known;
 mod link;
+mod lost_commit;
 mod registry;
 mod rejoin;
 mod repair;
@@ -105,6 +107,8 @@ pub(super) struct GroupCore {
     pub(super) had_earlier_replica: bool,
     /// The first leadership that a peer has reported for this log's last entry, while this node has recorded none.
     first_offer: Option<Leadership>,
+    /// Another peer has contradicted it, which has been logged.
+    has_second_offer: bool,
     /// The next step must hear all peers, even if the group is healthy.
     must_inquire: bool,
     /// The last remedy has read all that a new state machine would be loaded from.
@@ -139,6 +143,7 @@ impl GroupCore {
             is_listed: false,
             had_earlier_replica: false,
             first_offer: None,
+            has_second_offer: false,
             current_in: None,
             must_inquire: false,
             has_just_verified: false,

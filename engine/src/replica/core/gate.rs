@@ -12,6 +12,7 @@
 
 use std::collections::BTreeSet;
 
+use super::lost_commit::Commit;
 use super::repair::Trouble;
 use super::{Change, Facts, GroupCore, Remedy, Step, StoreCore};
 
@@ -57,6 +58,8 @@ pub(super) struct Attempt {
     pub(super) committed_at: Option<u64>,
     /// The peers whose logs had nothing that this one lacks.
     pub(super) finished: BTreeSet<u64>,
+    /// A commit that the previous step has waited for.
+    pub(super) lost_commit: Option<Commit>,
     pub(super) highest_term: u64,
     /// The last index in the previous step.
     pub(super) last: u64,

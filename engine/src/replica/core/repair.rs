@@ -51,7 +51,7 @@ pub(super) struct Trouble {
     answers: Vec<Answer>,
     /// This node as of the last of them.
     pub(super) own: Summary,
-    tried: Vec<Remedy>,
+    pub(super) tried: Vec<Remedy>,
     /// The peers whose whole logs this step has taken.
     adopted: Vec<u64>,
     /// The peers whose entries this step could not compare. They count as absent, so nothing is taken from them.

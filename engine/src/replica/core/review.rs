@@ -129,7 +129,16 @@ impl GroupCore {
         let Some(offer) = peer.leaderships().iter().copied().find(is_of_last) else { return false };
         let first = *self.first_offer.insert(self.first_offer.filter(is_of_last).unwrap_or(offer));
         let is_own_leader = peer.role == Role::Leader && peer.term == last.term;
-        first.id != offer.id && !is_own_leader
+        let contradicts = first.id != offer.id && !is_own_leader;
+        if contradicts && !std::mem::replace(&mut self.has_second_offer, true) {
+            tracing::warn!(
+                peer = peer.node,
+                group = self.group.0,
+                "two peers report different histories for this node's last entry, and it accepts only the first. If that has \
+                 the wrong one, stop it, and then restart this node"
+            );
+        }
+        contradicts
     }
 
     /// Reports that a peer has another entry at this index.

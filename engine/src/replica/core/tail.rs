@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 
 use super::contacts::Contact;
 use super::gate::Proof;
+use super::lost_commit::lost_commit;
 use super::repair::{Trouble, wait};
 use super::review::Answer;
 use super::waits::Wait;
@@ -88,29 +89,6 @@ pub(super) fn adoption(answer: &Answer, facts: &Facts, wants_commit: bool) -> Op
         let is_newer = theirs.is_some_and(|theirs| theirs.term > own.term);
         Some(Remedy::Ask(peer, Task::AdoptLog { last, is_newer }))
     }
-}
-
-/// A replacement that has committed entries which neither this node nor any other peer has. To go on would certainly lose them.
-fn sole_witness_of_commit(trouble: &Trouble, facts: &Facts) -> Option<u64> {
-    let others = trouble.peers().filter(|peer| peer.admitted().is_none_or(|it| !it.is_recovering));
-    let longest =
-        others.map(|peer| peer.admitted().map_or(u64::MAX, |it| it.last)).fold(facts.last.index, u64::max);
-    trouble.summaries().find(|peer| peer.commit > longest.max(FIRST_ENTRY.0)).map(|peer| peer.node)
-}
-
-/// A peer that has committed entries which a quorum lacks, including this node. Some of those have lost them, and they could elect
-/// a leader without them.
-fn witness_against_quorum(trouble: &Trouble, facts: &Facts) -> Option<u64> {
-    let is_outvoted = |witness: &&Summary| {
-        let lacking = trouble.summaries().filter(|peer| !peer.is_recovering && peer.last < witness.commit);
-        witness.commit > facts.last.index.max(FIRST_ENTRY.0)
-            && witness.is_quorum(lacking.map(|peer| peer.node).chain([trouble.own.node]))
-    };
-    trouble
-        .summaries()
-        .filter(|peer| !peer.is_recovering && !trouble.has_leader())
-        .find(is_outvoted)
-        .map(|peer| peer.node)
 }
 
 impl GroupCore {
@@ -204,10 +182,11 @@ impl GroupCore {
         if let Some(step) = trouble.untried(remedies) {
             return Err(step);
         }
-        let witness =
-            sole_witness_of_commit(trouble, facts).or_else(|| witness_against_quorum(trouble, facts));
-        if let Some(peer) = witness.filter(|_| hold != Hold::Behind) {
-            Err(wait(Obstacle::CutWrite { absent: vec![peer] }))
+        trouble.attempt.lost_commit = lost_commit(trouble, facts).filter(|_| hold != Hold::Behind);
+        if let Some(commit) = trouble.attempt.lost_commit {
+            // A peer that has had nothing to give may get it, or a snapshot of it.
+            trouble.attempt.finished.clear();
+            Err(wait(Obstacle::CutWrite { absent: vec![commit.witness] }))
         } else if self.must_await_voters(store) {
             self.await_voters(trouble, store, facts).map_err(wait)
         } else if !absent.is_empty() && self.awaits(Wait::Transfer, store) {
