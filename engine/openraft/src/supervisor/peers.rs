@@ -266,7 +266,11 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         Probe { node, mut done }: Probe,
         call: &impl Fn(R::NodeId, R::Node, Vec<u8>) -> F,
     ) {
-        let addresses = self.addresses_of(node);
+        let mut addresses = self.addresses_of(node);
+        // A caller campaigns until its removal is committed. Without a call back, it could neither win nor let another node win.
+        if addresses.is_empty() && done.is_none() {
+            addresses.extend(self.state().seeds.iter().filter(|(id, _)| node_number(id) == node).cloned());
+        }
         let Some((id, _)) = addresses.first().cloned() else { return self.core.on_unknown_address(node) };
         let is_awaited = done.is_some();
         let began = Instant::now();
