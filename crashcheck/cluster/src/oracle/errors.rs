@@ -18,7 +18,7 @@ impl Context {
         let is_refusal = matches!(kind, Kind::Unexplained | Kind::NeedlessRefusal | Kind::OtherHistory);
         let is_stale =
             || self.env.process(self.node).is_some_and(|it| it.is_stale(group) || it.has_diverged(group));
-        if is_refusal && self.may_have_forgotten_meeting() && is_stale() {
+        if is_refusal && self.is_alive() && self.may_have_forgotten_meeting() && is_stale() {
             self.env
                 .excuse(Excuse::MeetingForgotten, format_args!("node {}, group {group}: {text}", self.node));
             self.env.end();

@@ -51,10 +51,10 @@ impl Outage<'_> {
             Verdict::Excused(Excuse::UnsettledMembership)
         } else if !self.can_serve(&voting.iter().copied().filter(|node| !self.is_full(*node)).collect()) {
             Verdict::Excused(Excuse::FullOfUncommitted)
-        } else if !self.can_serve(&(&voting - &self.awaiting_uncommitted_snapshot())) {
-            Verdict::Excused(Excuse::SnapshotRequested)
         } else if let Some(recoverable) = self.witnessed_loss(&voting) {
             self.judge_loss(recoverable)
+        } else if !self.can_serve(&(&voting - &self.awaiting_uncommitted_snapshot())) {
+            Verdict::Excused(Excuse::SnapshotRequested)
         } else if let Some(excuse) =
             self.obstacle().filter(|_| self.is_replacement_ahead(&voting) || self.does_quorum_lack_commit())
         {
@@ -78,12 +78,13 @@ impl Outage<'_> {
         self.holdings.keys().copied().filter(is_waiting).collect()
     }
 
-    /// Whether a quorum lacks entries that another node has committed. Those that have crashed then wait for them.
+    /// Whether a quorum lacks entries that another node has committed. Those that have crashed then wait for them, unless all are
+    /// empty.
     fn does_quorum_lack_commit(&self) -> bool {
         let commit = self.holdings.values().map(Holding::commit).max().unwrap_or(0);
-        self.env
-            .members(self.group)
-            .is_quorum(&self.nodes(|it| !it.is_recovering() && it.last_index() < commit))
+        let lacking = self.nodes(|it| !it.is_recovering() && it.last_index() < commit);
+        self.env.members(self.group).is_quorum(&lacking)
+            && lacking.iter().any(|node| self.holdings[node].last_index() > 0)
     }
 
     /// Whether a replacement has committed entries that no voter has. The voters then wait for them.

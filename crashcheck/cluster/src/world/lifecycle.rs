@@ -299,11 +299,12 @@ impl World {
             self.set_guard(id, None);
         }
         // With the automatic intent, the empty nodes begin a cluster if this was a founder that has met no member. The only first
-        // member does so by itself, unless a witness calls.
+        // member does so by itself, unless it has a guard file or a witness calls.
         let first = self.env.history(self.group, |history| history.memberships_from(0).remove(0));
+        let has_guard = self.guard_path(id).is_some_and(|path| path.exists());
         if self.env.config.launch == Launch::Auto
             && self.acknowledged(self.group) > 1
-            && (self.are_all_others_empty(id) || first.voters == Nodes::from([id]))
+            && (self.are_all_others_empty(id) || (first.voters == Nodes::from([id]) && !has_guard))
         {
             self.witnesses.note_wipe(id);
         }
