@@ -147,16 +147,42 @@ impl Context {
             && self.env.processes().iter().any(is_stuck)
     }
 
+    fn was_removed(&self, group: u64) -> bool {
+        let memberships = self.env.history(group, |history| history.memberships_from(0));
+        memberships.iter().skip_while(|it| !it.contains(self.node)).any(|it| !it.contains(self.node))
+    }
+
     /// Such a node may have been the only one with the history id.
     fn has_left_in_first_term(&self, group: u64) -> bool {
         let stored = self.env.process(self.node).and_then(|process| process.stored(group));
-        let memberships = self.env.history(group, |history| history.memberships_from(0));
-        let was_removed =
-            memberships.iter().skip_while(|it| !it.contains(self.node)).any(|it| !it.contains(self.node));
-        (was_removed || !self.env.members(group).contains(self.node))
+        (self.was_removed(group) || !self.env.members(group).contains(self.node))
             && stored.is_some_and(|status| {
                 Some(status.last.term.0) == self.env.history(group, |history| history.term(2))
             })
+    }
+
+    /// Ends the run if this node was added again after a member had chosen another history id. With two voters, neither stops.
+    pub(crate) fn ends_with_removed_history_id(&self, group: u64) -> bool {
+        let id_of = |node| {
+            self.env
+                .process(node)?
+                .application
+                .engine()
+                .record(seawall::GroupId(group), "seawall/history")
+                .ok()?
+        };
+        let is_other = |node| id_of(node).zip(id_of(self.node)).is_some_and(|(theirs, own)| theirs != own);
+        let may_have_missed_it = |node| {
+            self.has_left_in_first_term(group)
+                || (self.was_removed(group) && self.env.config.habits(node).starts_unsupervised)
+        };
+        let ends =
+            self.env.members(group).all().into_iter().any(|node| is_other(node) && may_have_missed_it(node));
+        if ends {
+            self.env.excuse(Excuse::HistoryIdRemoved, format_args!("node {} is added again", self.node));
+            self.env.end();
+        }
+        ends
     }
 
     /// Ends the run if the others need not have kept the term of this node's last committed entry.

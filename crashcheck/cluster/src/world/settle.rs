@@ -156,7 +156,10 @@ impl World {
 
     fn has_incomparable_member(&self, group: u64) -> bool {
         let mut processes = self.running_members(group).into_iter().filter_map(|id| self.env.process(id));
-        processes.any(|process| process.context.ends_with_forgotten_term(group))
+        processes.any(|process| {
+            process.context.ends_with_forgotten_term(group)
+                || process.context.ends_with_removed_history_id(group)
+        })
     }
 
     fn is_excused(&self, goal: &Goal, is_final: bool) -> bool {

@@ -121,6 +121,7 @@ const SEEDS: &[(Framework, u64, &str)] = &[
     (Openraft010, 62_003_923, "four nodes cut an entry that the fifth has purged, and cannot give them"),
     (RaftRs, 64_008_723, "only an old copy has an intact state, which is older than the corrupt snapshots"),
     (Openraft010, 67_006_150, "a node whose removal is not committed calls one that has dropped its address"),
+    (Openraft010, 71_000_370, "the only node with the history id is removed, and becomes the second voter"),
     (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
 ];
 
