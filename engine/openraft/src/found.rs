@@ -69,6 +69,14 @@ impl<V: Vfs> Group<V> {
         Ok(())
     }
 
+    /// Whether a purge up to `covered` is needless, and would pass a staged snapshot. That cannot be removed here, and another
+    /// founding would take the purged entries for lost.
+    fn must_keep_log(&self, covered: Id) -> io::Result<bool> {
+        Ok(self.is_staged_snapshot_before(covered)
+            && covered.stored().index <= self.status()?.last.index
+            && !self.conflicts_with(covered)?)
+    }
+
     /// The id of a codec does not show that all sources have the same key.
     fn check_decodable<T: Types>(&self) -> io::Result<()> {
         if self.custom_codec::<T>().is_none() {
@@ -101,8 +109,9 @@ impl<V: Vfs> Group<V> {
             self.founded_snapshot_meta(vfs)?.map(|meta| T::snapshot_id(&self.node_ids, &meta)).transpose()?;
         self.check_continues::<T>(covered.flatten())?;
         self.check_decodable::<T>()?;
-        if let Some(batch) =
-            covered.flatten().map(|last| self.compaction(last, &Changes::new())).transpose()?.flatten()
+        if let Some(last) = covered.flatten()
+            && !self.must_keep_log(last)?
+            && let Some(batch) = self.compaction(last, &Changes::new())?
         {
             write(batch)?;
         }

@@ -140,21 +140,23 @@ impl<V: Vfs> Group<V> {
     /// Removes a staged snapshot that does not cover `id`, before the log is purged up to there. A founding would take it for
     /// the state machine's snapshot, and the purged entries for lost. A peer that is fetching it keeps its files.
     pub(crate) async fn remove_staged_snapshot_before(self: &Arc<Self>, id: Id) -> io::Result<()> {
-        let is_stale = move |group: &Self| {
-            let staged = group.engine.snapshot(group.snapshot_group()).ok().flatten();
-            staged.is_some_and(|staged| staged.id.index < id.of_snapshot().index)
-        };
-        if self.own_snapshots.get().is_none() || !is_stale(self) {
+        if !self.is_staged_snapshot_before(id) {
             return Ok(());
         }
         let remove = move |group: &Self| {
             if let Some(Ok(_staging)) = group.own_snapshots.get().map(|hook| hook.staging.try_lock())
-                && is_stale(group)
+                && group.is_staged_snapshot_before(id)
             {
                 drop(group.engine.remove_group(group.snapshot_group()));
             }
         };
         self.blocking(remove).await
+    }
+
+    pub(crate) fn is_staged_snapshot_before(&self, id: Id) -> bool {
+        let staged =
+            self.own_snapshots.get().and_then(|_| self.engine.snapshot(self.snapshot_group()).ok()?);
+        staged.is_some_and(|staged| staged.id.index < id.of_snapshot().index)
     }
 
     pub(crate) fn has_staged_snapshot(&self) -> bool {

@@ -122,6 +122,7 @@ const SEEDS: &[(Framework, u64, &str)] = &[
     (RaftRs, 64_008_723, "only an old copy has an intact state, which is older than the corrupt snapshots"),
     (Openraft010, 67_006_150, "a node whose removal is not committed calls one that has dropped its address"),
     (Openraft010, 71_000_370, "the only node with the history id is removed, and becomes the second voter"),
+    (Openraft010, 69_002_887, "a founding finds an old staged snapshot, and another founding follows"),
     (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
 ];
 
