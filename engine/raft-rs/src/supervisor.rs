@@ -141,7 +141,8 @@ impl<V: Vfs> Supervisor<V> {
 
     /// Sets how long the group waits for absent voters after recovery has cut a damaged write, instead of 30 s. A step counts
     /// as a second. If it then starts, it may lose an acknowledged entry that only they have, which the audit log records.
-    /// `None` waits without limit, and after any crash, because damage may leave no trace of the last write.
+    /// `None` waits without limit, and after any crash, because damage may leave no trace of the last write. No limit applies
+    /// once a peer has reported a commit that a quorum lacks.
     #[must_use]
     pub fn with_peer_wait(self, limit: Option<Duration>) -> Self {
         self.core.set_peer_wait(limit);
