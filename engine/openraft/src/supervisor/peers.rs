@@ -267,7 +267,8 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         call: &impl Fn(R::NodeId, R::Node, Vec<u8>) -> F,
     ) {
         let mut addresses = self.addresses_of(node);
-        // A caller campaigns until its removal is committed. Without a call back, it could neither win nor let another node win.
+        // A node campaigns until its removal is committed. Without a call, it could neither win nor let another node win. No step
+        // awaits that call, because the node is probably gone.
         if addresses.is_empty() && done.is_none() {
             addresses.extend(self.state().seeds.iter().filter(|(id, _)| node_number(id) == node).cloned());
         }

@@ -12,7 +12,7 @@
 
 use std::collections::BTreeSet;
 
-use super::lost_commit::Commit;
+use super::lost_commit::Reports;
 use super::repair::Trouble;
 use super::{Change, Facts, GroupCore, Remedy, Step, StoreCore};
 
@@ -58,8 +58,9 @@ pub(super) struct Attempt {
     pub(super) committed_at: Option<u64>,
     /// The peers whose logs had nothing that this one lacks.
     pub(super) finished: BTreeSet<u64>,
-    /// A commit that the previous step has waited for.
-    pub(super) lost_commit: Option<Commit>,
+    pub(super) reports: Reports,
+    /// The previous step has waited for one of those commits.
+    pub(super) has_lost_commit: bool,
     pub(super) highest_term: u64,
     /// The last index in the previous step.
     pub(super) last: u64,

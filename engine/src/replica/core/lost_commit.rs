@@ -1,72 +1,105 @@
-//! Commits that a peer reports, and that this node would certainly help to overwrite if it went on without them.
+//! Commits that a peer reports, and that this node would help to overwrite if it went on without them.
+//!
+//! Each report is kept until this log has the entry, or the witness's has lost it. What is known of a peer's log changes only with
+//! that peer's next answer, so silence neither begins nor ends a wait.
+
+use std::collections::BTreeMap;
 
 use super::Facts;
 use super::repair::Trouble;
+use super::review::Answer;
 use crate::replica::history::FIRST_ENTRY;
-use crate::replica::summary::{Role, Summary, term_in};
+use crate::replica::summary::{Summary, term_in};
 
-/// The last entry that a peer knows to be committed.
-#[derive(Clone, Copy)]
-pub(super) struct Commit {
-    pub(super) witness: u64,
-    index: u64,
-    term: u64,
+/// The highest commit of each witness, if this log lacks it.
+#[derive(Default)]
+pub(super) struct Reports(BTreeMap<u64, Report>);
+
+struct Report {
+    witness: Summary,
+    /// The last answers of the peers that may vote, and lack the commit.
+    lacking: BTreeMap<u64, Summary>,
 }
 
-impl Commit {
-    fn of(peer: &Summary) -> Self {
-        Self { witness: peer.node, index: peer.commit, term: term_in(&peer.terms, peer.commit).unwrap_or(0) }
+/// Whether a log with this end lacks a witness's commit. A deposed leader's may be longer, and lack it all the same.
+fn lacks(witness: &Summary, index: u64, term: Option<u64>) -> bool {
+    let commit_term = term_in(&witness.terms, witness.commit);
+    index < witness.commit || term.zip(commit_term).is_some_and(|(last, committed)| last < committed)
+}
+
+fn is_lacked_by(witness: &Summary, peer: &Summary) -> bool {
+    lacks(witness, peer.last, peer.extension.as_ref().map(|extension| extension.last.term))
+}
+
+fn is_lacked_here(witness: &Summary, facts: &Facts) -> bool {
+    witness.commit > FIRST_ENTRY.0 && lacks(witness, facts.last.index, Some(facts.last.term))
+}
+
+impl Reports {
+    /// Takes the answers of a step.
+    pub(super) fn update(&mut self, trouble: &Trouble, facts: &Facts) {
+        self.0.retain(|node, Report { witness, .. }| {
+            let is_withdrawn = trouble.summaries().any(|it| it.node == *node && is_lacked_by(witness, it));
+            is_lacked_here(witness, facts) && !is_withdrawn
+        });
+        self.0.values_mut().for_each(|report| report.compare(trouble));
+        for peer in trouble.summaries().filter(|peer| is_lacked_here(peer, facts)) {
+            let known = self.0.get_mut(&peer.node);
+            match known {
+                Some(report) if peer.commit < report.witness.commit => {}
+                // The answers are from different moments. Those that have preceded a working leader's commit would seem to lack it.
+                Some(report) if trouble.has_leader() => report.witness.clone_from(peer),
+                known => {
+                    let lacking = known.map(|it| std::mem::take(&mut it.lacking)).unwrap_or_default();
+                    let mut report = Report { witness: peer.clone(), lacking };
+                    report.compare(trouble);
+                    self.0.insert(peer.node, report);
+                }
+            }
+        }
     }
 
-    fn is_lacked_here(self, facts: &Facts) -> bool {
-        self.index > FIRST_ENTRY.0 && (facts.last.index < self.index || facts.last.term < self.term)
+    pub(super) fn witnesses(&self) -> impl Iterator<Item = u64> {
+        self.0.keys().copied()
     }
 
-    /// A deposed leader's log may be longer, and lack it all the same.
-    fn is_lacked_by(self, peer: &Summary) -> bool {
-        peer.last < self.index || peer.extension.as_ref().is_some_and(|it| it.last.term < self.term)
+    /// The witness of a commit that the group must wait for.
+    pub(super) fn lost_commit(&self, trouble: &Trouble, facts: &Facts) -> Option<&Summary> {
+        let is_lost =
+            |it: &&Report| it.has_only_a_replacement(trouble) || it.is_outvoted(&trouble.own, facts);
+        self.0.values().find(is_lost).map(|report| &report.witness)
     }
 }
 
-/// The commit to wait for. Only answers end the wait for the one that an earlier step has found, and silence does not.
-pub(super) fn lost_commit(trouble: &Trouble, facts: &Facts) -> Option<Commit> {
-    let earlier = trouble.attempt.lost_commit.filter(|it| it.is_lacked_here(facts));
-    // The answers are from different moments, so a quorum may seem to lack what a working leader has just committed.
-    let has_moved_on =
-        |it: Commit| trouble.summaries().any(|peer| peer.role == Role::Leader && peer.commit > it.index);
-    if earlier.is_some_and(has_moved_on) {
-        return None;
+impl Report {
+    fn compare(&mut self, trouble: &Trouble) {
+        for peer in trouble.summaries() {
+            if !peer.is_recovering && is_lacked_by(&self.witness, peer) {
+                self.lacking.insert(peer.node, peer.clone());
+            } else {
+                self.lacking.remove(&peer.node);
+            }
+        }
     }
-    let is_unanswered =
-        |it: &Commit| trouble.summaries().all(|peer| peer.node != it.witness && peer.commit < it.index);
-    of_sole_witness(trouble, facts)
-        .or_else(|| lacked_by_quorum(trouble, facts, earlier.is_some()))
-        .or(earlier.filter(is_unanswered))
-}
 
-/// That of a replacement, if neither this node nor any other peer has the entry.
-fn of_sole_witness(trouble: &Trouble, facts: &Facts) -> Option<Commit> {
-    let others = trouble.peers().filter(|peer| peer.admitted().is_none_or(|it| !it.is_recovering));
-    let longest =
-        others.map(|peer| peer.admitted().map_or(u64::MAX, |it| it.last)).fold(facts.last.index, u64::max);
-    trouble.summaries().find(|peer| peer.commit > longest.max(FIRST_ENTRY.0)).map(Commit::of)
-}
+    fn has_only_a_replacement(&self, trouble: &Trouble) -> bool {
+        let may_have_it = |peer: &Answer| {
+            peer.admitted().is_none_or(|it| !it.is_recovering && !is_lacked_by(&self.witness, it))
+        };
+        self.witness.is_recovering && !trouble.peers().any(may_have_it)
+    }
 
-/// One that a quorum lacks, including this node. Some of those have lost it, and they could elect a leader without it.
-fn lacked_by_quorum(trouble: &Trouble, facts: &Facts, counts_absent: bool) -> Option<Commit> {
-    let voting = || trouble.summaries().filter(|peer| !peer.is_recovering);
-    let is_absent = |node: &u64| counts_absent && trouble.summaries().all(|peer| peer.node != *node);
-    let is_outvoted = |witness: &&Summary| {
-        let commit = Commit::of(witness);
-        let lacking = || voting().filter(|peer| commit.is_lacked_by(peer));
-        let absent = witness.members.voters.iter().copied().filter(is_absent);
+    /// Whether the nodes that lack the commit could elect a leader. Some of them have then lost it.
+    fn is_outvoted(&self, own: &Summary, facts: &Facts) -> bool {
+        let lacking = || self.lacking.values().chain([own]);
+        // The lost entry may be the one that has changed the voters.
+        let with_same_voters = lacking().filter(|peer| peer.voter_sets() == own.voter_sets());
         // A founder's empty members cannot lead, and may need Raft to send them its snapshot.
-        let could_lead = counts_absent || facts.last.index > 0 || lacking().any(|peer| peer.last > 0);
-        commit.is_lacked_here(facts)
-            && could_lead
-            && witness.is_quorum(lacking().map(|peer| peer.node).chain(absent).chain([trouble.own.node]))
-    };
-    voting().find(is_outvoted).map(Commit::of)
+        let could_lead = facts.last.index > 0 || self.lacking.values().any(|peer| peer.last > 0);
+        could_lead
+            && (self.witness.is_quorum(lacking().map(|peer| peer.node))
+                || own.is_quorum(with_same_voters.map(|peer| peer.node)))
+    }
 }
 
 #[cfg(test)]
@@ -74,9 +107,9 @@ mod tests {
     use seawall_format::types::GroupId;
 
     use super::*;
-    use crate::replica::core::review::Answer;
     use crate::replica::core::{Directive, GroupCore, Hold, Library, Obstacle, Step, StoreCore};
     use crate::replica::extension::{EntryId, Extension};
+    use crate::replica::summary::Role;
     use crate::replica::summary::tests::node;
 
     /// A member of 1, 2 and 3 whose log ends at this index and term.
@@ -102,7 +135,7 @@ mod tests {
                     is_admitted: true,
                     steps: None,
                 };
-                trouble.add_answer(&Summary { node: 1, ..Summary::default() }, answer);
+                trouble.add_answer(&member(1, Role::Stopped, 0, (index, term)), answer);
             }
             outcome = loop {
                 match core.prove_tail(Hold::Crash, &mut trouble, &mut store, &facts) {
@@ -111,7 +144,8 @@ mod tests {
                 }
             };
         }
-        outcome == Some(Step::Done(Directive::Wait(Obstacle::CutWrite { absent: vec![3] })))
+        let waits = Some(Step::Done(Directive::Wait(Obstacle::CutWrite { absent: vec![3] })));
+        outcome == waits && trouble.attempt.has_lost_commit
     }
 
     #[test]
@@ -123,11 +157,35 @@ mod tests {
     }
 
     #[test]
-    fn a_witness_that_still_leads_is_waited_for_unless_it_commits() {
+    fn the_witness_and_the_quorum_need_not_answer_together() {
+        let (lacking, witness) =
+            (member(2, Role::Stopped, 5, (9, 1)), member(3, Role::Follower, 10, (10, 1)));
+        assert!(waits_after((9, 1), &[&[&witness], &[&lacking]]));
+    }
+
+    #[test]
+    fn a_lower_commit_does_not_replace_the_reported_one() {
+        let (lacking, leader) = (member(2, Role::Stopped, 5, (8, 1)), member(3, Role::Leader, 10, (10, 1)));
+        let (learner, restarted) =
+            (member(4, Role::Follower, 9, (9, 1)), member(3, Role::Follower, 8, (10, 1)));
+        assert!(waits_after((8, 1), &[&[&lacking, &leader], &[&lacking, &learner], &[&lacking, &leader]]));
+        assert!(waits_after((8, 1), &[&[&lacking, &leader], &[&lacking, &restarted]]));
+    }
+
+    #[test]
+    fn a_witness_that_still_leads_is_waited_for_unless_its_quorum_follows() {
         let (lacking, leader) = (member(2, Role::Stopped, 5, (9, 1)), member(3, Role::Leader, 10, (10, 1)));
         assert!(waits_after((9, 1), &[&[&lacking, &leader], &[&lacking, &leader]]));
-        let later = member(3, Role::Leader, 11, (11, 1));
-        assert!(!waits_after((9, 1), &[&[&leader], &[&lacking, &leader], &[&lacking, &later]]));
+        let (follower, later) = (member(2, Role::Follower, 5, (10, 1)), member(3, Role::Leader, 11, (11, 1)));
+        assert!(!waits_after((9, 1), &[&[&lacking, &leader], &[&follower, &later]]));
+    }
+
+    #[test]
+    fn a_quorum_of_the_voters_before_a_lost_change_waits() {
+        let (lacking, mut witness) =
+            (member(2, Role::Stopped, 5, (9, 1)), member(3, Role::Follower, 10, (10, 1)));
+        witness.members.voters.insert(4);
+        assert!(waits_after((9, 1), &[&[&lacking, &witness]]));
     }
 
     #[test]
@@ -136,6 +194,8 @@ mod tests {
             (member(2, Role::Follower, 5, (12, 1)), member(3, Role::Follower, 10, (10, 2)));
         assert!(waits_after((9, 2), &[&[&deposed, &witness], &[&deposed, &witness]]));
         assert!(waits_after((12, 1), &[&[&deposed, &witness], &[&deposed, &witness]]));
+        let learner = Summary { node: 4, ..deposed };
+        assert!(waits_after((9, 2), &[&[&learner, &Summary { is_recovering: true, ..witness }]]));
     }
 
     #[test]

@@ -127,7 +127,9 @@ impl GroupCore {
             return false;
         }
         let Some(offer) = peer.leaderships().iter().copied().find(is_of_last) else { return false };
-        let first = *self.first_offer.insert(self.first_offer.filter(is_of_last).unwrap_or(offer));
+        let earlier = self.first_offer.filter(is_of_last);
+        self.has_second_offer &= earlier.is_some();
+        let first = *self.first_offer.insert(earlier.unwrap_or(offer));
         let is_own_leader = peer.role == Role::Leader && peer.term == last.term;
         let contradicts = first.id != offer.id && !is_own_leader;
         if contradicts && !std::mem::replace(&mut self.has_second_offer, true) {

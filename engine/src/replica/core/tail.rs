@@ -11,7 +11,6 @@ use std::collections::BTreeSet;
 
 use super::contacts::Contact;
 use super::gate::Proof;
-use super::lost_commit::lost_commit;
 use super::repair::{Trouble, wait};
 use super::review::Answer;
 use super::waits::Wait;
@@ -182,12 +181,14 @@ impl GroupCore {
         if let Some(step) = trouble.untried(remedies) {
             return Err(step);
         }
-        trouble.attempt.lost_commit = lost_commit(trouble, facts).filter(|_| hold != Hold::Behind);
-        if let Some(commit) = trouble.attempt.lost_commit {
-            // A peer that has had nothing to give may get it, or a snapshot of it.
-            trouble.attempt.finished.clear();
-            Err(wait(Obstacle::CutWrite { absent: vec![commit.witness] }))
-        } else if self.must_await_voters(store) {
+        if hold != Hold::Behind {
+            self.await_lost_commit(trouble, store, facts)?;
+        }
+        let has_fallen_silent =
+            |node: &u64| !trouble.attempt.finished.contains(node) && !absent.contains(node);
+        let silent: Vec<_> = trouble.attempt.reports.witnesses().filter(has_fallen_silent).collect();
+        absent.extend(silent);
+        if self.must_await_voters(store) {
             self.await_voters(trouble, store, facts).map_err(wait)
         } else if !absent.is_empty() && self.awaits(Wait::Transfer, store) {
             Err(wait(Obstacle::CutWrite { absent }))
@@ -198,6 +199,35 @@ impl GroupCore {
         } else {
             Ok(Proof::Logs { next_term: 0 })
         }
+    }
+
+    fn await_lost_commit(
+        &self,
+        trouble: &mut Trouble,
+        store: &mut StoreCore,
+        facts: &Facts,
+    ) -> Result<(), Step> {
+        let mut reports = std::mem::take(&mut trouble.attempt.reports);
+        reports.update(trouble, facts);
+        let lost = reports.lost_commit(trouble, facts).map(|witness| (witness.node, witness.commit));
+        trouble.attempt.reports = reports;
+        let was_known = std::mem::replace(&mut trouble.attempt.has_lost_commit, lost.is_some());
+        let Some((peer, index)) = lost else { return Ok(()) };
+        store.has_found_lost_commit = true;
+        if !was_known {
+            tracing::warn!(
+                peer,
+                index,
+                group = self.group.0,
+                "a peer has committed an entry that the nodes which could elect a leader lack, and has not supplied it. If \
+                 this persists, let that peer supply a snapshot, or found a new cluster from it"
+            );
+        }
+        // A peer that has had nothing to give may get the entry, or a snapshot of it.
+        for node in trouble.answered() {
+            trouble.attempt.finished.remove(&node);
+        }
+        Err(wait(Obstacle::CutWrite { absent: vec![peer] }))
     }
 
     pub(super) fn end_comparison(&mut self, store: &mut StoreCore, facts: &Facts) {

@@ -121,7 +121,8 @@ impl Supervised {
     pub(super) fn record_wait(&self) -> Result<()> {
         let engine = &self.replica.engine;
         let _excludes_confirmation = lock(&self.store.has_recorded_going_on);
-        let is_due = !engine.has_unconfirmed_cut() && self.with(|core, store| core.must_await_voters(store));
+        let is_due = !engine.has_unconfirmed_cut()
+            && self.with(|core, store| core.must_await_voters(store) || store.may_await_lost_commit());
         if is_due { engine.record_possible_cut() } else { Ok(()) }
     }
 

@@ -19,6 +19,13 @@ fn disk_of(sim: &Sim, id: u64) -> Remains {
     Remains { vfs: sim.members[&id].vfs.clone(), state: Default::default() }
 }
 
+fn close(sim: &mut Sim, id: u64) -> Remains {
+    let remains = disk_of(sim, id);
+    let engine = sim.members.remove(&id).unwrap().group.engine().clone();
+    Arc::into_inner(engine).unwrap().close().unwrap();
+    remains
+}
+
 /// Lets a node write its `Ready`, and delivers the messages.
 fn turn(sim: &mut Sim, id: u64) {
     let mail = sim.members.get_mut(&id).unwrap().handle_ready().unwrap();
@@ -370,9 +377,30 @@ fn an_unlimited_wait_restores_a_last_write_that_has_left_no_trace() {
         sim.members.insert(2, follower);
         sim.run(40);
         assert!(!sim.members[&2].has_started);
-        remains = disk_of(&sim, 2);
-        let engine = sim.members.remove(&2).unwrap().group.engine().clone();
-        Arc::into_inner(engine).unwrap().close().unwrap();
+        remains = close(&mut sim, 2);
+    }
+    sim.boot(2, remains);
+    sim.boot(1, leader);
+    sim.check_service(0..4);
+}
+
+#[test]
+fn a_clean_restart_does_not_end_the_wait_for_a_commit_that_a_quorum_lacks() {
+    let mut sim = cluster(3);
+    let mut remains = crash_after_acknowledgement(&mut sim);
+    remains.zero(&remains.sectors_of(3, ".seg"));
+    sim.muted.insert(3);
+    sim.run(10);
+    let leader = sim.kill(1);
+    sim.muted.clear();
+    let corrupt = leader.copy();
+    corrupt.zero(&corrupt.sectors_of(3, ".seg"));
+    sim.boot(1, corrupt);
+    for _ in 0..2 {
+        sim.boot(2, remains);
+        sim.run(40);
+        assert!(matches!(&sim.members[&2].wait, Some(Wait::CutWrite { absent }) if *absent == [1]));
+        remains = close(&mut sim, 2);
     }
     sim.boot(2, remains);
     sim.boot(1, leader);
