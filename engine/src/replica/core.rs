@@ -196,6 +196,7 @@ impl GroupCore {
             && let Some(trouble) = &mut self.trouble
         {
             trouble.on_start_or_stop();
+            trouble.reports = lost_commit::Reports::default();
         }
         self.raft = raft;
         if let Some(raft) = raft {

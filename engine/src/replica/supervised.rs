@@ -297,9 +297,7 @@ impl Supervised {
         lock(&self.store.pages).expire();
         self.store.save_peers(engine, Urgency::NextRound);
         self.store.update_stale_mark(engine);
-        if let Err(error) = self.record_wait() {
-            tracing::warn!(%error, "the wait for the peers will be recorded later");
-        }
+        self.record_wait();
     }
 
     /// Reports Raft's state between two steps. Only a step reports that it has started.
@@ -341,7 +339,7 @@ impl Supervised {
         lock(&self.state).core.configuration().clone()
     }
 
-    /// What to do next in this step. Touches the disk only to record the group's history and generation.
+    /// What to do next in this step. Touches the disk only to record the group's history and generation, and a wait.
     pub fn next(&self) -> Result<Step, Fault> {
         let mut state = lock(&self.state);
         let Some(mut facts) = self.facts(&mut state)? else {
@@ -375,6 +373,9 @@ impl Supervised {
         drop((store, state));
         if has_diverged {
             self.replica.mark_diverged();
+        }
+        if matches!(step, Ok(Step::Done(Directive::Wait(Obstacle::CutWrite { .. })))) {
+            self.record_wait();
         }
         if let Ok(Step::Try(copy)) = step
             && let Remedy::FetchSnapshot { peer, .. } | Remedy::Ask(peer, Task::AdoptLog { .. }) = copy

@@ -12,7 +12,7 @@
 
 use std::collections::BTreeSet;
 
-use super::lost_commit::Reports;
+use super::lost_commit::lost_commit;
 use super::repair::Trouble;
 use super::{Change, Facts, GroupCore, Remedy, Step, StoreCore};
 
@@ -58,9 +58,6 @@ pub(super) struct Attempt {
     pub(super) committed_at: Option<u64>,
     /// The peers whose logs had nothing that this one lacks.
     pub(super) finished: BTreeSet<u64>,
-    pub(super) reports: Reports,
-    /// The previous step has waited for one of those commits.
-    pub(super) has_lost_commit: bool,
     pub(super) highest_term: u64,
     /// The last index in the previous step.
     pub(super) last: u64,
@@ -78,6 +75,10 @@ impl GroupCore {
         let generation = store.registry.generation();
         if trouble.attempt.subject != Some((hold, generation)) {
             trouble.attempt = Attempt { subject: Some((hold, generation)), ..Attempt::default() };
+        }
+        // A term that could not be stored has given the peers time to report more.
+        if matches!(hold, Hold::Cut | Hold::Crash) && lost_commit(trouble, facts).is_some() {
+            trouble.attempt.proof = None;
         }
         let found = match (trouble.attempt.proof, hold) {
             (Some(proof), _) => Ok(proof),

@@ -1,7 +1,6 @@
 //! Commits that a peer reports, and that this node would help to overwrite if it went on without them.
 //!
-//! Each report is kept until this log has the entry, or the witness's has lost it. What is known of a peer's log changes only with
-//! that peer's next answer, so silence neither begins nor ends a wait.
+//! Each answer is kept as it arrives, whatever becomes of the step. So neither silence nor a failed call ends the wait.
 
 use std::collections::BTreeMap;
 
@@ -9,16 +8,18 @@ use super::Facts;
 use super::repair::Trouble;
 use super::review::Answer;
 use crate::replica::history::FIRST_ENTRY;
-use crate::replica::summary::{Summary, term_in};
+use crate::replica::summary::{Role, Summary, term_in};
 
-/// The highest commit of each witness, if this log lacks it.
+/// What each peer has reported since Raft last ran.
 #[derive(Default)]
 pub(super) struct Reports(BTreeMap<u64, Report>);
 
 struct Report {
-    witness: Summary,
-    /// The last answers of the peers that may vote, and lack the commit.
-    lacking: BTreeMap<u64, Summary>,
+    last: Summary,
+    /// The answer with the highest commit index, which a restart may lower.
+    highest: Summary,
+    /// That commit cannot be a fork's. Otherwise it counts only in this step, because the peer may stop for good.
+    is_proven: bool,
 }
 
 /// Whether a log with this end lacks a witness's commit. A deposed leader's may be longer, and lack it all the same.
@@ -28,78 +29,66 @@ fn lacks(witness: &Summary, index: u64, term: Option<u64>) -> bool {
 }
 
 fn is_lacked_by(witness: &Summary, peer: &Summary) -> bool {
-    lacks(witness, peer.last, peer.extension.as_ref().map(|extension| extension.last.term))
-}
-
-fn is_lacked_here(witness: &Summary, facts: &Facts) -> bool {
-    witness.commit > FIRST_ENTRY.0 && lacks(witness, facts.last.index, Some(facts.last.term))
+    let end = peer.extension.as_ref().map(|extension| extension.retained.unwrap_or(extension.last));
+    lacks(witness, end.map_or(0, |end| end.index).max(peer.last), end.map(|end| end.term))
 }
 
 impl Reports {
-    /// Takes the answers of a step.
-    pub(super) fn update(&mut self, trouble: &Trouble, facts: &Facts) {
-        self.0.retain(|node, Report { witness, .. }| {
-            let is_withdrawn = trouble.summaries().any(|it| it.node == *node && is_lacked_by(witness, it));
-            is_lacked_here(witness, facts) && !is_withdrawn
-        });
-        self.0.values_mut().for_each(|report| report.compare(trouble));
-        for peer in trouble.summaries().filter(|peer| is_lacked_here(peer, facts)) {
-            let known = self.0.get_mut(&peer.node);
-            match known {
-                Some(report) if peer.commit < report.witness.commit => {}
-                // The answers are from different moments. Those that have preceded a working leader's commit would seem to lack it.
-                Some(report) if trouble.has_leader() => report.witness.clone_from(peer),
-                known => {
-                    let lacking = known.map(|it| std::mem::take(&mut it.lacking)).unwrap_or_default();
-                    let mut report = Report { witness: peer.clone(), lacking };
-                    report.compare(trouble);
-                    self.0.insert(peer.node, report);
-                }
-            }
+    pub(super) fn begin_step(&mut self) {
+        self.0.retain(|_, report| report.is_proven);
+    }
+
+    pub(super) fn add(&mut self, own: &Summary, answer: &Answer) {
+        let earlier = self.0.remove(&answer.node).filter(|it| it.is_proven).map(|it| it.highest);
+        let Some(peer) = answer.admitted() else { return };
+        // A leader that commits has a quorum, and the answers before this one are out of date.
+        if peer.role == Role::Leader && earlier.as_ref().is_some_and(|it| it.commit < peer.commit) {
+            self.0.clear();
         }
+        let is_proven = own.may_take_log_of(peer);
+        let report = match earlier.filter(|it| it.commit > peer.commit || !is_proven) {
+            Some(highest) => Report { last: peer.clone(), highest, is_proven: true },
+            None => Report { last: peer.clone(), highest: peer.clone(), is_proven },
+        };
+        self.0.insert(answer.node, report);
     }
 
-    pub(super) fn witnesses(&self) -> impl Iterator<Item = u64> {
-        self.0.keys().copied()
+    /// The peers that have reported a commit which this log lacks, and which some log may still have.
+    pub(super) fn witnesses(&self, own: u64, facts: &Facts) -> impl Iterator<Item = &Summary> {
+        self.0.values().map(|report| &report.highest).filter(move |witness| {
+            let is_gone = |node: &u64| {
+                *node == own || self.0.get(node).is_some_and(|it| is_lacked_by(witness, &it.last))
+            };
+            witness.commit > FIRST_ENTRY.0
+                && lacks(witness, facts.last.index, Some(facts.last.term))
+                && !witness.members.voters.iter().chain([&witness.node]).all(is_gone)
+        })
     }
 
-    /// The witness of a commit that the group must wait for.
-    pub(super) fn lost_commit(&self, trouble: &Trouble, facts: &Facts) -> Option<&Summary> {
-        let is_lost =
-            |it: &&Report| it.has_only_a_replacement(trouble) || it.is_outvoted(&trouble.own, facts);
-        self.0.values().find(is_lost).map(|report| &report.witness)
+    /// Whether the nodes that lack a commit could elect a leader. Some of them have then lost it.
+    fn is_outvoted(&self, witness: &Summary, own: &Summary) -> bool {
+        let peers = self.0.values().map(|report| &report.last);
+        let lacking: Vec<_> =
+            peers.filter(|peer| !peer.is_recovering && is_lacked_by(witness, peer)).chain([own]).collect();
+        // The lost entry may be the one that has changed the voters. A peer that has a later change refuses this node.
+        let may_vote_for_own = |peer: &&&Summary| {
+            peer.members.index <= own.members.index || peer.voter_sets() == own.voter_sets()
+        };
+        // A founder's empty members cannot lead, and may need Raft to send them its snapshot.
+        lacking.iter().any(|peer| peer.last > 0)
+            && (witness.is_quorum(lacking.iter().map(|peer| peer.node))
+                || own.is_quorum(lacking.iter().filter(may_vote_for_own).map(|peer| peer.node)))
     }
 }
 
-impl Report {
-    fn compare(&mut self, trouble: &Trouble) {
-        for peer in trouble.summaries() {
-            if !peer.is_recovering && is_lacked_by(&self.witness, peer) {
-                self.lacking.insert(peer.node, peer.clone());
-            } else {
-                self.lacking.remove(&peer.node);
-            }
-        }
-    }
-
-    fn has_only_a_replacement(&self, trouble: &Trouble) -> bool {
-        let may_have_it = |peer: &Answer| {
-            peer.admitted().is_none_or(|it| !it.is_recovering && !is_lacked_by(&self.witness, it))
-        };
-        self.witness.is_recovering && !trouble.peers().any(may_have_it)
-    }
-
-    /// Whether the nodes that lack the commit could elect a leader. Some of them have then lost it.
-    fn is_outvoted(&self, own: &Summary, facts: &Facts) -> bool {
-        let lacking = || self.lacking.values().chain([own]);
-        // The lost entry may be the one that has changed the voters.
-        let with_same_voters = lacking().filter(|peer| peer.voter_sets() == own.voter_sets());
-        // A founder's empty members cannot lead, and may need Raft to send them its snapshot.
-        let could_lead = facts.last.index > 0 || self.lacking.values().any(|peer| peer.last > 0);
-        could_lead
-            && (self.witness.is_quorum(lacking().map(|peer| peer.node))
-                || own.is_quorum(with_same_voters.map(|peer| peer.node)))
-    }
+/// The witness of a commit that the group must wait for: one that only a replacement has, or that a quorum lacks.
+pub(super) fn lost_commit<'a>(trouble: &'a Trouble, facts: &'a Facts) -> Option<&'a Summary> {
+    trouble.reports.witnesses(trouble.own.node, facts).find(|witness| {
+        let may_have_it =
+            |peer: &Answer| peer.admitted().is_none_or(|it| !it.is_recovering && !is_lacked_by(witness, it));
+        (witness.is_recovering && !trouble.peers().any(may_have_it))
+            || trouble.reports.is_outvoted(witness, &trouble.own)
+    })
 }
 
 #[cfg(test)]
@@ -109,7 +98,6 @@ mod tests {
     use super::*;
     use crate::replica::core::{Directive, GroupCore, Hold, Library, Obstacle, Step, StoreCore};
     use crate::replica::extension::{EntryId, Extension};
-    use crate::replica::summary::Role;
     use crate::replica::summary::tests::node;
 
     /// A member of 1, 2 and 3 whose log ends at this index and term.
@@ -119,13 +107,20 @@ mod tests {
         Summary { last: index, purged: commit, extension, ..node(number, role, &[(2, commit, term)]) }
     }
 
-    /// Whether node 1 still waits for node 3 after these steps, which are a minute apart. No transfer succeeds.
-    fn waits_after((index, term): (u64, u64), steps: &[&[&Summary]]) -> bool {
+    /// Whether node 1 still waits for node 3 after these steps, which are a minute apart. No transfer succeeds, and the steps
+    /// before the last may have ended before they reached the gate.
+    fn waits_after(end: (u64, u64), steps: &[&[&Summary]]) -> bool {
+        let waits = waits_if(end, steps, 0);
+        assert_eq!(waits, waits_if(end, steps, steps.len() - 1));
+        waits
+    }
+
+    fn waits_if((index, term): (u64, u64), steps: &[&[&Summary]], unfinished: usize) -> bool {
         let mut core = GroupCore::new(GroupId(1), 1, Library::Openraft);
         let (mut store, mut trouble) = (StoreCore::default(), Trouble::default());
         let facts = Facts { last: EntryId { index, term, leader: 0 }, ..Facts::default() };
         let mut outcome = None;
-        for peers in steps {
+        for (nth, peers) in steps.iter().enumerate() {
             core.seconds += 60;
             trouble.begin_step();
             for peer in *peers {
@@ -137,6 +132,9 @@ mod tests {
                 };
                 trouble.add_answer(&member(1, Role::Stopped, 0, (index, term)), answer);
             }
+            if nth < unfinished {
+                continue;
+            }
             outcome = loop {
                 match core.prove_tail(Hold::Crash, &mut trouble, &mut store, &facts) {
                     Err(Step::Try(remedy)) => trouble.tried.push(remedy),
@@ -145,7 +143,7 @@ mod tests {
             };
         }
         let waits = Some(Step::Done(Directive::Wait(Obstacle::CutWrite { absent: vec![3] })));
-        outcome == waits && trouble.attempt.has_lost_commit
+        outcome == waits && store.awaits_lost_commit()
     }
 
     #[test]
@@ -161,6 +159,7 @@ mod tests {
         let (lacking, witness) =
             (member(2, Role::Stopped, 5, (9, 1)), member(3, Role::Follower, 10, (10, 1)));
         assert!(waits_after((9, 1), &[&[&witness], &[&lacking]]));
+        assert!(waits_after((9, 1), &[&[&lacking], &[&witness]]));
     }
 
     #[test]
@@ -178,6 +177,7 @@ mod tests {
         assert!(waits_after((9, 1), &[&[&lacking, &leader], &[&lacking, &leader]]));
         let (follower, later) = (member(2, Role::Follower, 5, (10, 1)), member(3, Role::Leader, 11, (11, 1)));
         assert!(!waits_after((9, 1), &[&[&lacking, &leader], &[&follower, &later]]));
+        assert!(!waits_after((9, 1), &[&[&lacking, &leader], &[&later]]));
     }
 
     #[test]
@@ -186,6 +186,19 @@ mod tests {
             (member(2, Role::Stopped, 5, (9, 1)), member(3, Role::Follower, 10, (10, 1)));
         witness.members.voters.insert(4);
         assert!(waits_after((9, 1), &[&[&lacking, &witness]]));
+        let mut lagging = lacking;
+        lagging.members.voters.insert(5);
+        assert!(waits_after((9, 1), &[&[&lagging, &witness]]));
+    }
+
+    #[test]
+    fn a_report_outlasts_the_witness_while_a_silent_voter_may_have_the_entry() {
+        let (lacking, mut witness) =
+            (member(2, Role::Stopped, 5, (9, 1)), member(3, Role::Follower, 10, (10, 1)));
+        let replaced = Summary { is_recovering: true, ..member(3, Role::Stopped, 0, (0, 0)) };
+        assert!(!waits_after((9, 1), &[&[&lacking, &witness], &[&lacking, &replaced]]));
+        witness.members.voters.insert(4);
+        assert!(waits_after((9, 1), &[&[&lacking, &witness], &[&lacking, &replaced]]));
     }
 
     #[test]

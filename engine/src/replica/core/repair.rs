@@ -14,6 +14,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::gate::Attempt;
+use super::lost_commit::Reports;
 use super::rejoin::object;
 use super::review::Answer;
 use super::store::Batch;
@@ -51,6 +52,7 @@ pub(super) struct Trouble {
     answers: Vec<Answer>,
     /// This node as of the last of them.
     pub(super) own: Summary,
+    pub(super) reports: Reports,
     pub(super) tried: Vec<Remedy>,
     /// The peers whose whole logs this step has taken.
     adopted: Vec<u64>,
@@ -91,6 +93,7 @@ pub(super) struct Trouble {
 impl Trouble {
     pub(super) fn begin_step(&mut self) {
         self.answers.clear();
+        self.reports.begin_step();
         self.tried.clear();
         self.adopted.clear();
         self.uncompared.clear();
@@ -112,6 +115,7 @@ impl Trouble {
 
     pub(super) fn add_answer(&mut self, own: &Summary, answer: Answer) {
         self.own.clone_from(own);
+        self.reports.add(own, &answer);
         // A replacement has lost that entry, and a stale peer compares its own before it votes again.
         if answer.summary.as_ref().is_some_and(|peer| peer.is_recovering) {
             self.disputes.remove(&answer.node);

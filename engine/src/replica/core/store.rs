@@ -51,8 +51,8 @@ pub(crate) struct StoreCore {
     unvoted: BTreeSet<GroupId>,
     /// The first group that has stopped waiting for absent peers, and those peers.
     pub(crate) went_on: Option<(GroupId, Vec<u64>)>,
-    /// Some group has waited for a commit that it would help to overwrite.
-    pub(super) has_found_lost_commit: bool,
+    /// The groups that wait for a commit which they would help to overwrite.
+    pub(super) lost_commits: BTreeSet<GroupId>,
     pub(super) batch: Batch,
     pub(crate) registry: Registry,
 }
@@ -165,11 +165,11 @@ impl StoreCore {
 
     pub(crate) fn confirm_tail(&mut self, group: GroupId) {
         self.unconfirmed.remove(&group);
+        self.lost_commits.remove(&group);
     }
 
-    /// Whether such a group may still be waiting.
-    pub(crate) fn may_await_lost_commit(&self) -> bool {
-        self.has_found_lost_commit && !self.has_confirmed_all()
+    pub(crate) fn awaits_lost_commit(&self) -> bool {
+        !self.lost_commits.is_empty()
     }
 
     pub(crate) fn has_confirmed_all(&self) -> bool {

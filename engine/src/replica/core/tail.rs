@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 
 use super::contacts::Contact;
 use super::gate::Proof;
+use super::lost_commit::lost_commit;
 use super::repair::{Trouble, wait};
 use super::review::Answer;
 use super::waits::Wait;
@@ -183,11 +184,11 @@ impl GroupCore {
         }
         if hold != Hold::Behind {
             self.await_lost_commit(trouble, store, facts)?;
+            let witnesses = trouble.reports.witnesses(self.node, facts).map(|witness| witness.node);
+            absent.extend(witnesses.filter(|node| !trouble.attempt.finished.contains(node)));
+            absent.sort_unstable();
+            absent.dedup();
         }
-        let has_fallen_silent =
-            |node: &u64| !trouble.attempt.finished.contains(node) && !absent.contains(node);
-        let silent: Vec<_> = trouble.attempt.reports.witnesses().filter(has_fallen_silent).collect();
-        absent.extend(silent);
         if self.must_await_voters(store) {
             self.await_voters(trouble, store, facts).map_err(wait)
         } else if !absent.is_empty() && self.awaits(Wait::Transfer, store) {
@@ -207,14 +208,12 @@ impl GroupCore {
         store: &mut StoreCore,
         facts: &Facts,
     ) -> Result<(), Step> {
-        let mut reports = std::mem::take(&mut trouble.attempt.reports);
-        reports.update(trouble, facts);
-        let lost = reports.lost_commit(trouble, facts).map(|witness| (witness.node, witness.commit));
-        trouble.attempt.reports = reports;
-        let was_known = std::mem::replace(&mut trouble.attempt.has_lost_commit, lost.is_some());
-        let Some((peer, index)) = lost else { return Ok(()) };
-        store.has_found_lost_commit = true;
-        if !was_known {
+        let Some((peer, index)) = lost_commit(trouble, facts).map(|witness| (witness.node, witness.commit))
+        else {
+            store.lost_commits.remove(&self.group);
+            return Ok(());
+        };
+        if store.lost_commits.insert(self.group) {
             tracing::warn!(
                 peer,
                 index,

@@ -118,12 +118,14 @@ impl Supervised {
     }
 
     /// Makes a wait that has no cut as its cause outlast a clean restart. Touches the disk.
-    pub(super) fn record_wait(&self) -> Result<()> {
+    pub(super) fn record_wait(&self) {
         let engine = &self.replica.engine;
         let _excludes_confirmation = lock(&self.store.has_recorded_going_on);
         let is_due = !engine.has_unconfirmed_cut()
-            && self.with(|core, store| core.must_await_voters(store) || store.may_await_lost_commit());
-        if is_due { engine.record_possible_cut() } else { Ok(()) }
+            && self.with(|core, store| core.must_await_voters(store) || store.awaits_lost_commit());
+        if is_due && let Err(error) = engine.record_possible_cut() {
+            tracing::warn!(%error, "the wait for the peers will be recorded later");
+        }
     }
 
     /// Whether the group's entries and its snapshot are durable.

@@ -396,9 +396,9 @@ fn a_clean_restart_does_not_end_the_wait_for_a_commit_that_a_quorum_lacks() {
     let corrupt = leader.copy();
     corrupt.zero(&corrupt.sectors_of(3, ".seg"));
     sim.boot(1, corrupt);
-    for _ in 0..2 {
+    for rounds in [1, 40] {
         sim.boot(2, remains);
-        sim.run(40);
+        sim.run(rounds);
         assert!(matches!(&sim.members[&2].wait, Some(Wait::CutWrite { absent }) if *absent == [1]));
         remains = close(&mut sim, 2);
     }
