@@ -123,6 +123,7 @@ const SEEDS: &[(Framework, u64, &str)] = &[
     (Openraft010, 67_006_150, "a node whose removal is not committed calls one that has dropped its address"),
     (Openraft010, 71_000_370, "the only node with the history id is removed, and becomes the second voter"),
     (Openraft010, 69_002_887, "a founding finds an old staged snapshot, and another founding follows"),
+    (RaftRs, 75_009_570, "a sole voter saves a snapshot, finds it corrupt and stops, all between two steps"),
     (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
 ];
 

@@ -23,10 +23,12 @@ impl Trouble {
 }
 
 impl GroupCore {
-    /// Raft was dropped between two steps, so only the snapshot that the application tries to save shows how far its state machine
-    /// has come. If that fails, it must be asked again.
+    /// If Raft is dropped between two steps, only the snapshots that the application tries to save show how far its state machine
+    /// has come. If one fails or is corrupt, it must be asked again.
     pub(crate) fn on_save_begun(&mut self, index: u64) {
-        if self.raft.is_none() && self.kept_applied < Some(index) {
+        if self.raft.is_some() {
+            self.kept_applied = self.kept_applied.map(|applied| applied.max(index));
+        } else if self.kept_applied < Some(index) {
             self.observe_unsaved(Some(index));
         }
     }
