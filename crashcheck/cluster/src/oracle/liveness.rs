@@ -142,7 +142,9 @@ impl Outage<'_> {
             let is_old_copy =
                 holding.is_recovering() && holding.status.as_ref().is_some_and(|it| it.vote.is_some());
             let needed = self.holdings.values().filter_map(|it| it.corrupt_snapshot).min();
-            if is_old_copy && needed.is_some_and(|needed| holding.snapshot.max(holding.machine) < needed) {
+            let is_too_old =
+                is_old_copy && needed.is_some_and(|needed| holding.snapshot.max(holding.machine) < needed);
+            if is_too_old {
                 holding.snapshot = 0;
                 holding.machine = 0;
             }
@@ -156,8 +158,10 @@ impl Outage<'_> {
             {
                 holding.snapshot = 0;
             }
-            // A backup without its first state cannot be replayed. Its entries can only repair those that a peer's log has too.
-            if holding.is_recovering() && holding.snapshot.max(holding.machine) < holding.purged() {
+            // Neither that copy nor a backup without its first state is replayed. Their entries can only repair those that a peer's log has too.
+            if is_too_old
+                || (holding.is_recovering() && holding.snapshot.max(holding.machine) < holding.purged())
+            {
                 let is_in_other_log = |index: &u64| {
                     self.holdings.values().any(|it| !it.is_recovering() && it.log.contains_key(index))
                 };

@@ -124,6 +124,7 @@ const SEEDS: &[(Framework, u64, &str)] = &[
     (Openraft010, 71_000_370, "the only node with the history id is removed, and becomes the second voter"),
     (Openraft010, 69_002_887, "a founding finds an old staged snapshot, and another founding follows"),
     (RaftRs, 75_009_570, "a sole voter saves a snapshot, finds it corrupt and stops, all between two steps"),
+    (Openraft010, 78_004_418, "only an old copy has the log from its start, and all snapshots are corrupt"),
     (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
 ];
 
