@@ -204,10 +204,18 @@ impl Context {
         let may_lag = |node: u64| {
             self.env.config.habits(node).starts_unsupervised || commit_of(node).is_none_or(|it| it < commit)
         };
-        let lags_more = |node: &u64| *node != self.node && may_lag(*node);
-        // A peer's snapshot may have taken the node itself from the oldest terms into the gap after them.
+        // One that has just returned may have caught up before the refusal stops this node.
+        let has_lagged = |node: &u64| {
+            let returned = self.env.history(group, |history| history.returns.get(node).copied());
+            returned.is_some_and(|(at, from)| from < commit && self.env.now() < at + Duration::from_secs(3))
+        };
+        let lags_more = |node: &u64| *node != self.node && (may_lag(*node) || has_lagged(node));
+        // A peer's snapshot, or a part of its log, may have taken the node itself from the oldest terms into the gap after them.
         let reached = self.env.history(group, |history| history.reached.get(&self.node).copied());
-        let has_jumped = reached.is_some_and(|[from, to]| to == commit && terms_after(from) > terms + older);
+        let stored = self.env.process(self.node).and_then(|process| process.stored(group));
+        let later_terms = terms_after(stored.map_or(commit, |status| status.last.index.0));
+        let has_jumped = reached.is_some_and(|[from, to]| to == commit && terms_after(from) > terms + older)
+            || (later_terms > newest && terms > later_terms + older);
         let had_no_room = has_jumped
             || (self.env.members(group).all().iter().any(lags_more) && terms_after(0) > newest + older);
         let is_forgotten = terms > newest && (was_removed || had_other_voters || had_no_room);

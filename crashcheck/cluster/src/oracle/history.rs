@@ -49,6 +49,8 @@ pub(crate) struct History {
     pub(crate) machine_failures: BTreeMap<u64, Duration>,
     /// The two highest indexes at which each node's state machine has been, the lower first.
     pub(crate) reached: BTreeMap<u64, [u64; 2]>,
+    /// When each node was last started, and the highest index that it had reached before.
+    pub(crate) returns: BTreeMap<u64, (Duration, u64)>,
     /// The last acknowledged value of each node's application record.
     pub(crate) counters: BTreeMap<u64, u64>,
 }
@@ -135,6 +137,9 @@ impl Context {
         }
         self.env.history(group, |history| {
             let reached = history.reached.entry(self.node).or_default();
+            if history.returns.get(&self.node).is_none_or(|(at, _)| *at != self.started_at) {
+                history.returns.insert(self.node, (self.started_at, reached[1]));
+            }
             if state.applied > reached[1] {
                 *reached = [reached[1], state.applied];
             }

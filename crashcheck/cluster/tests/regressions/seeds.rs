@@ -125,6 +125,12 @@ const SEEDS: &[(Framework, u64, &str)] = &[
     (Openraft010, 69_002_887, "a founding finds an old staged snapshot, and another founding follows"),
     (RaftRs, 75_009_570, "a sole voter saves a snapshot, finds it corrupt and stops, all between two steps"),
     (Openraft010, 78_004_418, "only an old copy has the log from its start, and all snapshots are corrupt"),
+    (Openraft010, 79_005_031, "a node waits through 13 terms for a member that has been away for 70"),
+    (
+        Openraft010,
+        79_006_541,
+        "a member returns after 80 terms, and its copy of the log ends in a dropped one",
+    ),
     (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
 ];
 
