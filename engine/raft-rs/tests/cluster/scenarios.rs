@@ -19,6 +19,7 @@ mod copies;
 mod ctrl;
 mod forks;
 mod founding;
+mod lost_commits;
 mod many_groups;
 mod many_replacements;
 mod peers;

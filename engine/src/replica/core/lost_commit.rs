@@ -1,4 +1,4 @@
-//! Commits that a peer reports, and that this node would help to overwrite if it went on without them.
+//! Finds commits that a peer reports, and that an election with this node's vote could overwrite.
 //!
 //! Each answer is kept as it arrives, whatever becomes of the step. So neither silence nor a failed call ends the wait.
 
@@ -18,8 +18,8 @@ struct Report {
     last: Summary,
     /// The answer with the highest commit index, which a restart may lower.
     highest: Summary,
-    /// That commit cannot be a fork's. Otherwise it counts only in this step, because the peer may stop for good.
-    is_proven: bool,
+    /// The peer is stale or accused, and may stop for good. So the report counts only in this step.
+    may_be_forked: bool,
 }
 
 /// Whether a log with this end lacks a witness's commit. A deposed leader's may be longer, and lack it all the same.
@@ -35,22 +35,40 @@ fn is_lacked_by(witness: &Summary, peer: &Summary) -> bool {
 
 impl Reports {
     pub(super) fn begin_step(&mut self) {
-        self.0.retain(|_, report| report.is_proven);
+        self.0.retain(|_, report| !report.may_be_forked);
     }
 
     pub(super) fn add(&mut self, own: &Summary, answer: &Answer) {
-        let earlier = self.0.remove(&answer.node).filter(|it| it.is_proven).map(|it| it.highest);
-        let Some(peer) = answer.admitted() else { return };
-        // A leader that commits has a quorum, and the answers before this one are out of date.
-        if peer.role == Role::Leader && earlier.as_ref().is_some_and(|it| it.commit < peer.commit) {
+        if let Some(peer) = answer.admitted() {
+            self.add_admitted(peer, !own.may_take_log_of(peer));
+        } else if let Some(report) = self.0.get_mut(&answer.node).filter(|_| answer.yields()) {
+            // Like an empty replacement, it has no copy and no vote.
+            report.last = Summary { node: answer.node, is_recovering: true, ..Summary::default() };
+        }
+    }
+
+    fn add_admitted(&mut self, peer: &Summary, may_be_forked: bool) {
+        if !may_be_forked && self.has_committed_without_this_node(peer) {
             self.0.clear();
         }
-        let is_proven = own.may_take_log_of(peer);
-        let report = match earlier.filter(|it| it.commit > peer.commit || !is_proven) {
-            Some(highest) => Report { last: peer.clone(), highest, is_proven: true },
-            None => Report { last: peer.clone(), highest: peer.clone(), is_proven },
+        let earlier = self.0.remove(&peer.node).filter(|it| !it.may_be_forked).map(|it| it.highest);
+        let report = match earlier.filter(|it| it.commit > peer.commit || may_be_forked) {
+            Some(highest) => Report { last: peer.clone(), highest, may_be_forked: false },
+            None => Report { last: peer.clone(), highest: peer.clone(), may_be_forked },
         };
-        self.0.insert(answer.node, report);
+        self.0.insert(peer.node, report);
+    }
+
+    /// Whether the peer has all reported commits, and as the leader has added and committed an entry since its last answer.
+    /// This node was stopped meanwhile, so a quorum of the others has them all, whatever those have answered before.
+    fn has_committed_without_this_node(&self, peer: &Summary) -> bool {
+        let leads = |answer: &Summary| answer.role == Role::Leader && answer.term == peer.term;
+        leads(peer)
+            && self
+                .0
+                .get(&peer.node)
+                .is_some_and(|report| leads(&report.last) && report.last.last < peer.commit)
+            && !self.0.values().any(|report| is_lacked_by(&report.highest, peer))
     }
 
     /// The peers that have reported a commit which this log lacks, and which some log may still have.
@@ -71,13 +89,13 @@ impl Reports {
         let lacking: Vec<_> =
             peers.filter(|peer| !peer.is_recovering && is_lacked_by(witness, peer)).chain([own]).collect();
         // The lost entry may be the one that has changed the voters. A peer that has a later change refuses this node.
-        let may_vote_for_own = |peer: &&&Summary| {
+        let may_vote_for_this_node = |peer: &&&Summary| {
             peer.members.index <= own.members.index || peer.voter_sets() == own.voter_sets()
         };
         // A founder's empty members cannot lead, and may need Raft to send them its snapshot.
         lacking.iter().any(|peer| peer.last > 0)
             && (witness.is_quorum(lacking.iter().map(|peer| peer.node))
-                || own.is_quorum(lacking.iter().filter(may_vote_for_own).map(|peer| peer.node)))
+                || own.is_quorum(lacking.iter().filter(may_vote_for_this_node).map(|peer| peer.node)))
     }
 }
 
@@ -107,30 +125,39 @@ mod tests {
         Summary { last: index, purged: commit, extension, ..node(number, role, &[(2, commit, term)]) }
     }
 
+    fn admitted(peer: &Summary) -> Answer {
+        Answer { node: peer.node, summary: Some(peer.clone()), is_admitted: true, steps: None }
+    }
+
+    fn with_extension(peer: &Summary, change: impl FnOnce(&mut Extension)) -> Summary {
+        let mut peer = peer.clone();
+        change(peer.extension.as_mut().unwrap());
+        peer
+    }
+
     /// Whether node 1 still waits for node 3 after these steps, which are a minute apart. No transfer succeeds, and the steps
     /// before the last may have ended before they reached the gate.
     fn waits_after(end: (u64, u64), steps: &[&[&Summary]]) -> bool {
+        let steps: Vec<_> = steps.iter().map(|peers| peers.iter().copied().map(admitted).collect()).collect();
+        waits_after_answers(end, &steps)
+    }
+
+    fn waits_after_answers(end: (u64, u64), steps: &[Vec<Answer>]) -> bool {
         let waits = waits_if(end, steps, 0);
         assert_eq!(waits, waits_if(end, steps, steps.len() - 1));
         waits
     }
 
-    fn waits_if((index, term): (u64, u64), steps: &[&[&Summary]], unfinished: usize) -> bool {
+    fn waits_if((index, term): (u64, u64), steps: &[Vec<Answer>], unfinished: usize) -> bool {
         let mut core = GroupCore::new(GroupId(1), 1, Library::Openraft);
         let (mut store, mut trouble) = (StoreCore::default(), Trouble::default());
         let facts = Facts { last: EntryId { index, term, leader: 0 }, ..Facts::default() };
         let mut outcome = None;
-        for (nth, peers) in steps.iter().enumerate() {
+        for (nth, answers) in steps.iter().enumerate() {
             core.seconds += 60;
             trouble.begin_step();
-            for peer in *peers {
-                let answer = Answer {
-                    node: peer.node,
-                    summary: Some((*peer).clone()),
-                    is_admitted: true,
-                    steps: None,
-                };
-                trouble.add_answer(&member(1, Role::Stopped, 0, (index, term)), answer);
+            for answer in answers {
+                trouble.add_answer(&member(1, Role::Stopped, 0, (index, term)), answer.clone());
             }
             if nth < unfinished {
                 continue;
@@ -148,42 +175,101 @@ mod tests {
 
     #[test]
     fn a_missed_probe_does_not_end_the_wait() {
-        let (lacking, witness) =
-            (member(2, Role::Stopped, 5, (9, 1)), member(3, Role::Follower, 10, (10, 1)));
+        let lacking = member(2, Role::Stopped, 5, (9, 1));
+        let witness = member(3, Role::Follower, 10, (10, 1));
         assert!(waits_after((9, 1), &[&[&witness], &[&lacking, &witness], &[&lacking]]));
         assert!(waits_after((9, 1), &[&[&witness], &[&lacking, &witness], &[&witness]]));
     }
 
     #[test]
     fn the_witness_and_the_quorum_need_not_answer_together() {
-        let (lacking, witness) =
-            (member(2, Role::Stopped, 5, (9, 1)), member(3, Role::Follower, 10, (10, 1)));
+        let lacking = member(2, Role::Stopped, 5, (9, 1));
+        let witness = member(3, Role::Follower, 10, (10, 1));
         assert!(waits_after((9, 1), &[&[&witness], &[&lacking]]));
         assert!(waits_after((9, 1), &[&[&lacking], &[&witness]]));
     }
 
     #[test]
     fn a_lower_commit_does_not_replace_the_reported_one() {
-        let (lacking, leader) = (member(2, Role::Stopped, 5, (8, 1)), member(3, Role::Leader, 10, (10, 1)));
-        let (learner, restarted) =
-            (member(4, Role::Follower, 9, (9, 1)), member(3, Role::Follower, 8, (10, 1)));
+        let lacking = member(2, Role::Stopped, 5, (8, 1));
+        let leader = member(3, Role::Leader, 10, (10, 1));
+        let learner = member(4, Role::Follower, 9, (9, 1));
+        let restarted = member(3, Role::Follower, 8, (10, 1));
         assert!(waits_after((8, 1), &[&[&lacking, &leader], &[&lacking, &learner], &[&lacking, &leader]]));
         assert!(waits_after((8, 1), &[&[&lacking, &leader], &[&lacking, &restarted]]));
     }
 
     #[test]
     fn a_witness_that_still_leads_is_waited_for_unless_its_quorum_follows() {
-        let (lacking, leader) = (member(2, Role::Stopped, 5, (9, 1)), member(3, Role::Leader, 10, (10, 1)));
+        let lacking = member(2, Role::Stopped, 5, (9, 1));
+        let leader = member(3, Role::Leader, 10, (10, 1));
         assert!(waits_after((9, 1), &[&[&lacking, &leader], &[&lacking, &leader]]));
-        let (follower, later) = (member(2, Role::Follower, 5, (10, 1)), member(3, Role::Leader, 11, (11, 1)));
+        let follower = member(2, Role::Follower, 5, (10, 1));
+        let later = member(3, Role::Leader, 11, (11, 1));
         assert!(!waits_after((9, 1), &[&[&lacking, &leader], &[&follower, &later]]));
         assert!(!waits_after((9, 1), &[&[&lacking, &leader], &[&later]]));
     }
 
     #[test]
+    fn an_answer_that_shows_nothing_does_not_end_the_wait() {
+        let lacking = admitted(&member(2, Role::Stopped, 5, (9, 1)));
+        let witness = admitted(&member(3, Role::Follower, 10, (10, 1)));
+        let waits_after = |later: Answer| {
+            waits_after_answers((9, 1), &[vec![lacking.clone(), witness.clone()], vec![later]])
+        };
+        for peer in [&lacking, &witness] {
+            assert!(waits_after(Answer { summary: None, ..peer.clone() }));
+            assert!(waits_after(Answer { is_admitted: false, ..peer.clone() }));
+        }
+    }
+
+    #[test]
+    fn a_peer_that_yields_has_no_copy_of_the_commit() {
+        let lacking = admitted(&member(2, Role::Stopped, 5, (9, 1)));
+        let mut witness = member(3, Role::Follower, 10, (10, 1));
+        let forked = with_extension(&witness, |extension| extension.yields = true);
+        let forked = Answer { is_admitted: false, ..admitted(&forked) };
+        let steps = |witness: &Summary| [vec![lacking.clone(), admitted(witness)], vec![forked.clone()]];
+        assert!(!waits_after_answers((9, 1), &steps(&witness)));
+        witness.members.voters.insert(4);
+        assert!(waits_after_answers((9, 1), &steps(&witness)));
+    }
+
+    #[test]
+    fn a_commit_that_may_be_a_forks_counts_only_while_its_peer_answers() {
+        let lacking = member(2, Role::Stopped, 5, (9, 1));
+        let witness = member(3, Role::Follower, 10, (10, 1));
+        let accused = with_extension(&witness, |extension| extension.is_barred = true);
+        assert!(waits_after((9, 1), &[&[&lacking, &accused]]));
+        assert!(!waits_after((9, 1), &[&[&lacking, &accused], &[&lacking]]));
+        assert!(waits_after((9, 1), &[&[&lacking, &witness], &[&lacking, &accused], &[&lacking]]));
+    }
+
+    #[test]
+    fn a_leader_may_commit_an_entry_that_this_node_has_acknowledged_and_lost() {
+        let lacking = member(2, Role::Stopped, 5, (9, 1));
+        let leader = member(3, Role::Leader, 9, (10, 1));
+        let later = member(3, Role::Leader, 10, (10, 1));
+        assert!(waits_after((9, 1), &[&[&lacking, &leader], &[&lacking, &later]]));
+    }
+
+    #[test]
+    fn a_leader_that_lacks_the_commit_or_may_be_a_forks_does_not_end_the_wait() {
+        let lacking = member(2, Role::Stopped, 5, (9, 1));
+        let witness = member(3, Role::Follower, 12, (12, 2));
+        let deposed = member(4, Role::Leader, 9, (9, 1));
+        let later = member(4, Role::Leader, 10, (10, 1));
+        assert!(waits_after((9, 1), &[&[&lacking, &witness, &deposed], &[&later]]));
+        let forked =
+            with_extension(&member(4, Role::Leader, 13, (13, 2)), |extension| extension.is_barred = true);
+        let earlier = member(4, Role::Leader, 12, (12, 2));
+        assert!(waits_after((9, 1), &[&[&lacking, &witness, &earlier], &[&forked]]));
+    }
+
+    #[test]
     fn a_quorum_of_the_voters_before_a_lost_change_waits() {
-        let (lacking, mut witness) =
-            (member(2, Role::Stopped, 5, (9, 1)), member(3, Role::Follower, 10, (10, 1)));
+        let lacking = member(2, Role::Stopped, 5, (9, 1));
+        let mut witness = member(3, Role::Follower, 10, (10, 1));
         witness.members.voters.insert(4);
         assert!(waits_after((9, 1), &[&[&lacking, &witness]]));
         let mut lagging = lacking;
@@ -193,8 +279,8 @@ mod tests {
 
     #[test]
     fn a_report_outlasts_the_witness_while_a_silent_voter_may_have_the_entry() {
-        let (lacking, mut witness) =
-            (member(2, Role::Stopped, 5, (9, 1)), member(3, Role::Follower, 10, (10, 1)));
+        let lacking = member(2, Role::Stopped, 5, (9, 1));
+        let mut witness = member(3, Role::Follower, 10, (10, 1));
         let replaced = Summary { is_recovering: true, ..member(3, Role::Stopped, 0, (0, 0)) };
         assert!(!waits_after((9, 1), &[&[&lacking, &witness], &[&lacking, &replaced]]));
         witness.members.voters.insert(4);
@@ -203,8 +289,8 @@ mod tests {
 
     #[test]
     fn a_longer_log_of_an_older_term_lacks_the_commit() {
-        let (deposed, witness) =
-            (member(2, Role::Follower, 5, (12, 1)), member(3, Role::Follower, 10, (10, 2)));
+        let deposed = member(2, Role::Follower, 5, (12, 1));
+        let witness = member(3, Role::Follower, 10, (10, 2));
         assert!(waits_after((9, 2), &[&[&deposed, &witness], &[&deposed, &witness]]));
         assert!(waits_after((12, 1), &[&[&deposed, &witness], &[&deposed, &witness]]));
         let learner = Summary { node: 4, ..deposed };
@@ -213,15 +299,16 @@ mod tests {
 
     #[test]
     fn the_wait_ends_once_no_quorum_lacks_the_commit() {
-        let (lacking, witness) =
-            (member(2, Role::Stopped, 5, (9, 1)), member(3, Role::Follower, 10, (10, 1)));
+        let lacking = member(2, Role::Stopped, 5, (9, 1));
+        let witness = member(3, Role::Follower, 10, (10, 1));
         let repaired = member(2, Role::Follower, 5, (10, 1));
         assert!(!waits_after((9, 1), &[&[&witness], &[&lacking, &witness], &[&repaired, &witness]]));
     }
 
     #[test]
     fn empty_members_do_not_wait_for_their_founder() {
-        let (empty, founder) = (member(2, Role::Stopped, 0, (0, 0)), member(3, Role::Follower, 10, (10, 1)));
+        let empty = member(2, Role::Stopped, 0, (0, 0));
+        let founder = member(3, Role::Follower, 10, (10, 1));
         assert!(!waits_after((0, 0), &[&[&empty, &founder], &[&empty, &founder]]));
     }
 }

@@ -51,7 +51,7 @@ pub(crate) struct StoreCore {
     unvoted: BTreeSet<GroupId>,
     /// The first group that has stopped waiting for absent peers, and those peers.
     pub(crate) went_on: Option<(GroupId, Vec<u64>)>,
-    /// The groups that wait for a commit which they would help to overwrite.
+    /// The groups that wait for a commit that they lack.
     pub(super) lost_commits: BTreeSet<GroupId>,
     pub(super) batch: Batch,
     pub(crate) registry: Registry,

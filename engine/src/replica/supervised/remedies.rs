@@ -118,6 +118,8 @@ impl Supervised {
     }
 
     /// Makes a wait that has no cut as its cause outlast a clean restart. Touches the disk.
+    ///
+    /// If the disk is full or has failed, the store's close does not count as clean.
     pub(super) fn record_wait(&self) {
         let engine = &self.replica.engine;
         let _excludes_confirmation = lock(&self.store.has_recorded_going_on);

@@ -1,29 +1,20 @@
 //! The supervisor keeps every copy of what may be committed, and discards only what cannot be.
 
-use std::sync::Arc;
-
 use seawall::replica::Fault;
 use seawall::{Store, Vote, WriteBatch};
 use seawall_raft::{Action, Group, Running, Supervisor, Wait, Writer};
 
 use super::{GROUP, Member, Mode, ROUNDS_PER_STEP, Remains, Sim, command, durably};
 
-fn cluster(size: u64) -> Sim {
+pub(super) fn cluster(size: u64) -> Sim {
     let mut sim = Sim::new(Mode::StoredSnapshots, size);
     sim.write(0..3);
     sim.run(10);
     sim
 }
 
-fn disk_of(sim: &Sim, id: u64) -> Remains {
+pub(super) fn disk_of(sim: &Sim, id: u64) -> Remains {
     Remains { vfs: sim.members[&id].vfs.clone(), state: Default::default() }
-}
-
-fn close(sim: &mut Sim, id: u64) -> Remains {
-    let remains = disk_of(sim, id);
-    let engine = sim.members.remove(&id).unwrap().group.engine().clone();
-    Arc::into_inner(engine).unwrap().close().unwrap();
-    remains
 }
 
 /// Lets a node write its `Ready`, and delivers the messages.
@@ -33,7 +24,7 @@ fn turn(sim: &mut Sim, id: u64) {
 }
 
 /// Command 3 is committed on nodes 1 and 2. Returns the store of node 2, which has crashed just after writing it.
-fn crash_after_acknowledgement(sim: &mut Sim) -> Remains {
+pub(super) fn crash_after_acknowledgement(sim: &mut Sim) -> Remains {
     sim.muted.insert(3);
     sim.raw(1).propose(Vec::new(), command(3)).unwrap();
     turn(sim, 1);
@@ -363,48 +354,6 @@ fn no_message_is_admitted_on_a_cut_log() {
     sim.boot(2, follower);
     sim.run(5);
     assert!(!sim.members[&2].supervisor.admits(3) && sim.members[&3].supervisor.admits(2));
-}
-
-#[test]
-fn an_unlimited_wait_restores_a_last_write_that_has_left_no_trace() {
-    let mut sim = cluster(3);
-    let mut remains = crash_after_acknowledgement(&mut sim);
-    remains.zero(&remains.sectors_of(3, ".seg"));
-    let leader = sim.kill(1);
-    for _ in 0..2 {
-        let mut follower = Member::open(2, remains, sim.mode);
-        follower.supervisor = follower.supervisor.with_peer_wait(None);
-        sim.members.insert(2, follower);
-        sim.run(40);
-        assert!(!sim.members[&2].has_started);
-        remains = close(&mut sim, 2);
-    }
-    sim.boot(2, remains);
-    sim.boot(1, leader);
-    sim.check_service(0..4);
-}
-
-#[test]
-fn a_clean_restart_does_not_end_the_wait_for_a_commit_that_a_quorum_lacks() {
-    let mut sim = cluster(3);
-    let mut remains = crash_after_acknowledgement(&mut sim);
-    remains.zero(&remains.sectors_of(3, ".seg"));
-    sim.muted.insert(3);
-    sim.run(10);
-    let leader = sim.kill(1);
-    sim.muted.clear();
-    let corrupt = leader.copy();
-    corrupt.zero(&corrupt.sectors_of(3, ".seg"));
-    sim.boot(1, corrupt);
-    for rounds in [1, 40] {
-        sim.boot(2, remains);
-        sim.run(rounds);
-        assert!(matches!(&sim.members[&2].wait, Some(Wait::CutWrite { absent }) if *absent == [1]));
-        remains = close(&mut sim, 2);
-    }
-    sim.boot(2, remains);
-    sim.boot(1, leader);
-    sim.check_service(0..4);
 }
 
 #[test]

@@ -29,7 +29,7 @@ fn old_stores(mode: Mode) -> [Remains; 2] {
     [1, 2].map(|id| sim.kill(id))
 }
 
-fn founder(source: &Remains, node: u64, entropy: usize) -> Remains {
+pub(super) fn founder(source: &Remains, node: u64, entropy: usize) -> Remains {
     let vfs = MemVfs::new();
     // A simulated disk draws the same store ids as any other.
     (0..entropy).for_each(|_| _ = vfs.entropy().unwrap());
@@ -38,7 +38,7 @@ fn founder(source: &Remains, node: u64, entropy: usize) -> Remains {
     Remains { vfs, state: source.state.clone() }
 }
 
-fn new_cluster(mode: Mode, founder: Remains) -> Sim {
+pub(super) fn new_cluster(mode: Mode, founder: Remains) -> Sim {
     let joiners = [2, 3].map(|id| (id, Remains::empty(NEW_CLUSTER, id, false)));
     Sim::of(mode, joiners.into_iter().chain([(5, founder)]))
 }
