@@ -76,7 +76,7 @@ impl GroupCore {
         if trouble.attempt.subject != Some((hold, generation)) {
             trouble.attempt = Attempt { subject: Some((hold, generation)), ..Attempt::default() };
         }
-        // A term that could not be stored has given the peers time to report more.
+        // If the new term could not be stored, the proof is from an earlier step. A peer may have reported a lost commit since.
         if matches!(hold, Hold::Cut | Hold::Crash) && lost_commit(trouble, facts).is_some() {
             trouble.attempt.proof = None;
         }

@@ -2,11 +2,12 @@
 //!
 //! Each answer is kept as it arrives, whatever becomes of the step. So neither silence nor a failed call ends the wait.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Facts;
 use super::repair::Trouble;
 use super::review::Answer;
+use crate::replica::extension::EntryId;
 use crate::replica::history::FIRST_ENTRY;
 use crate::replica::summary::{Role, Summary, term_in};
 
@@ -14,28 +15,52 @@ use crate::replica::summary::{Role, Summary, term_in};
 #[derive(Default)]
 pub(super) struct Reports(BTreeMap<u64, Report>);
 
+#[derive(Default)]
 struct Report {
-    last: Summary,
-    /// The answer with the highest commit index, which a restart may lower.
-    highest: Summary,
-    /// The peer is stale or accused, and may stop for good. So the report counts only in this step.
-    may_be_forked: bool,
+    latest: Summary,
+    is_of_this_step: bool,
+    /// The answer with the highest commit index, which a restart may lower. That of a peer whose log may be a fork's is not
+    /// kept, because such a peer may stop for good.
+    highest_commit: Option<Summary>,
+}
+
+fn end_of(peer: &Summary) -> Option<EntryId> {
+    let end = peer.extension.as_ref().map(|extension| extension.retained.unwrap_or(extension.last))?;
+    Some(EntryId { index: end.index.max(peer.last), ..end })
 }
 
 /// Whether a log with this end lacks a witness's commit. A deposed leader's may be longer, and lack it all the same.
-fn lacks(witness: &Summary, index: u64, term: Option<u64>) -> bool {
-    let commit_term = term_in(&witness.terms, witness.commit);
-    index < witness.commit || term.zip(commit_term).is_some_and(|(last, committed)| last < committed)
+fn ends_before_commit(end: EntryId, witness: &Summary) -> bool {
+    end.index < witness.commit || term_in(&witness.terms, witness.commit).is_some_and(|term| end.term < term)
 }
 
-fn is_lacked_by(witness: &Summary, peer: &Summary) -> bool {
-    let end = peer.extension.as_ref().map(|extension| extension.retained.unwrap_or(extension.last));
-    lacks(witness, end.map_or(0, |end| end.index).max(peer.last), end.map(|end| end.term))
+/// Whether a log ends in the term of a witness's commit, but under another leader of that term. Only the library can order them.
+fn ends_under_other_leader(end: EntryId, witness: &Summary) -> bool {
+    let is_other = match end_of(witness).filter(|last| last.term == end.term) {
+        Some(last) => last.leader != end.leader,
+        None => witness.leaderships().iter().any(|it| it.term == end.term && it.leader != end.leader),
+    };
+    is_other && term_in(&witness.terms, witness.commit) == Some(end.term)
+}
+
+fn lacks_commit(peer: &Summary, witness: &Summary) -> bool {
+    end_of(peer).map_or(peer.last < witness.commit, |end| ends_before_commit(end, witness))
+}
+
+fn may_lack_commit(peer: &Summary, witness: &Summary) -> bool {
+    lacks_commit(peer, witness)
+        || (peer.commit < witness.commit
+            && end_of(peer).is_some_and(|end| ends_under_other_leader(end, witness)))
+}
+
+/// A stopped node knows none if they are in a snapshot that it cannot read.
+fn knows_voters(node: &Summary) -> bool {
+    !node.members.voters.is_empty()
 }
 
 impl Reports {
     pub(super) fn begin_step(&mut self) {
-        self.0.retain(|_, report| !report.may_be_forked);
+        self.0.values_mut().for_each(|report| report.is_of_this_step = false);
     }
 
     pub(super) fn add(&mut self, own: &Summary, answer: &Answer) {
@@ -43,7 +68,7 @@ impl Reports {
             self.add_admitted(peer, !own.may_take_log_of(peer));
         } else if let Some(report) = self.0.get_mut(&answer.node).filter(|_| answer.yields()) {
             // Like an empty replacement, it has no copy and no vote.
-            report.last = Summary { node: answer.node, is_recovering: true, ..Summary::default() };
+            report.latest = Summary { node: answer.node, is_recovering: true, ..Summary::default() };
         }
     }
 
@@ -51,60 +76,93 @@ impl Reports {
         if !may_be_forked && self.has_committed_without_this_node(peer) {
             self.0.clear();
         }
-        let earlier = self.0.remove(&peer.node).filter(|it| !it.may_be_forked).map(|it| it.highest);
-        let report = match earlier.filter(|it| it.commit > peer.commit || may_be_forked) {
-            Some(highest) => Report { last: peer.clone(), highest, may_be_forked: false },
-            None => Report { last: peer.clone(), highest: peer.clone(), may_be_forked },
-        };
-        self.0.insert(peer.node, report);
+        let report = self.0.entry(peer.node).or_default();
+        report.latest = peer.clone();
+        report.is_of_this_step = true;
+        let rank = |answer: &Summary| (answer.commit, knows_voters(answer));
+        if !may_be_forked && report.highest_commit.as_ref().is_none_or(|highest| rank(highest) <= rank(peer))
+        {
+            report.highest_commit = Some(peer.clone());
+        }
     }
 
-    /// Whether the peer has all reported commits, and as the leader has added and committed an entry since its last answer.
-    /// This node was stopped meanwhile, so a quorum of the others has them all, whatever those have answered before.
+    /// Whether the peer leads, has every reported commit, and has committed an entry that it appended after its previous answer.
+    /// This node was stopped then, so a quorum of the other nodes has those commits, and the earlier reports are obsolete.
     fn has_committed_without_this_node(&self, peer: &Summary) -> bool {
         let leads = |answer: &Summary| answer.role == Role::Leader && answer.term == peer.term;
         leads(peer)
             && self
-                .0
-                .get(&peer.node)
-                .is_some_and(|report| leads(&report.last) && report.last.last < peer.commit)
-            && !self.0.values().any(|report| is_lacked_by(&report.highest, peer))
+                .latest_of(peer.node)
+                .is_some_and(|previous| leads(previous) && previous.last < peer.commit)
+            && !self.commits().any(|witness| may_lack_commit(peer, witness))
     }
 
-    /// The peers that have reported a commit which this log lacks, and which some log may still have.
-    pub(super) fn witnesses(&self, own: u64, facts: &Facts) -> impl Iterator<Item = &Summary> {
-        self.0.values().map(|report| &report.highest).filter(move |witness| {
-            let is_gone = |node: &u64| {
-                *node == own || self.0.get(node).is_some_and(|it| is_lacked_by(witness, &it.last))
-            };
-            witness.commit > FIRST_ENTRY.0
-                && lacks(witness, facts.last.index, Some(facts.last.term))
-                && !witness.members.voters.iter().chain([&witness.node]).all(is_gone)
+    fn latest_of(&self, node: u64) -> Option<&Summary> {
+        self.0.get(&node).map(|report| &report.latest)
+    }
+
+    fn latest(&self) -> impl Iterator<Item = &Summary> {
+        self.0.values().map(|report| &report.latest)
+    }
+
+    /// The answers whose commit indexes count.
+    fn commits(&self) -> impl Iterator<Item = &Summary> {
+        self.0.values().flat_map(|report| {
+            report.highest_commit.iter().chain(report.is_of_this_step.then_some(&report.latest))
         })
+    }
+
+    /// Whether the witness and all voters have answered that they lack its commit.
+    fn is_gone(&self, witness: &Summary, own: &Summary) -> bool {
+        let mut voters: BTreeSet<_> = witness.members.voters.iter().collect();
+        if voters.is_empty() {
+            voters.extend(self.latest().chain([own]).flat_map(|node| &node.members.voters));
+        }
+        let lacks_it = |node: &u64| {
+            *node == own.node || self.latest_of(*node).is_some_and(|peer| lacks_commit(peer, witness))
+        };
+        !voters.is_empty() && voters.into_iter().chain([&witness.node]).all(lacks_it)
     }
 
     /// Whether the nodes that lack a commit could elect a leader. Some of them have then lost it.
     fn is_outvoted(&self, witness: &Summary, own: &Summary) -> bool {
-        let peers = self.0.values().map(|report| &report.last);
-        let lacking: Vec<_> =
-            peers.filter(|peer| !peer.is_recovering && is_lacked_by(witness, peer)).chain([own]).collect();
+        let peers = self.latest().filter(|peer| !peer.is_recovering && may_lack_commit(peer, witness));
+        let lacking: Vec<_> = peers.chain([own]).collect();
+        let nodes = || lacking.iter().map(|peer| peer.node);
         // The lost entry may be the one that has changed the voters. A peer that has a later change refuses this node.
-        let may_vote_for_this_node = |peer: &&&Summary| {
-            peer.members.index <= own.members.index || peer.voter_sets() == own.voter_sets()
+        let may_elect_this_node = if knows_voters(own) {
+            let electors = lacking.iter().filter(|peer| {
+                peer.members.index <= own.members.index || peer.voter_sets() == own.voter_sets()
+            });
+            own.is_quorum(electors.map(|peer| peer.node))
+        } else {
+            !self.latest().chain([witness]).any(knows_voters)
+                || self.latest().any(|peer| peer.is_quorum(nodes()))
         };
         // A founder's empty members cannot lead, and may need Raft to send them its snapshot.
-        lacking.iter().any(|peer| peer.last > 0)
-            && (witness.is_quorum(lacking.iter().map(|peer| peer.node))
-                || own.is_quorum(lacking.iter().filter(may_vote_for_this_node).map(|peer| peer.node)))
+        lacking.iter().any(|peer| peer.last > 0) && (witness.is_quorum(nodes()) || may_elect_this_node)
     }
+}
+
+/// The peers that have reported a commit which this log may lack, and which some log may still have.
+pub(super) fn witnesses<'a>(trouble: &'a Trouble, facts: &'a Facts) -> impl Iterator<Item = &'a Summary> {
+    trouble.reports.commits().filter(|witness| {
+        let is_compared = trouble.attempt.finished.contains(&witness.node);
+        let may_lack_it = ends_before_commit(facts.last, witness)
+            || (facts.commit < witness.commit
+                && !is_compared
+                && ends_under_other_leader(facts.last, witness));
+        witness.commit > FIRST_ENTRY.0 && may_lack_it && !trouble.reports.is_gone(witness, &trouble.own)
+    })
 }
 
 /// The witness of a commit that the group must wait for: one that only a replacement has, or that a quorum lacks.
 pub(super) fn lost_commit<'a>(trouble: &'a Trouble, facts: &'a Facts) -> Option<&'a Summary> {
-    trouble.reports.witnesses(trouble.own.node, facts).find(|witness| {
-        let may_have_it =
-            |peer: &Answer| peer.admitted().is_none_or(|it| !it.is_recovering && !is_lacked_by(witness, it));
-        (witness.is_recovering && !trouble.peers().any(may_have_it))
+    witnesses(trouble, facts).find(|witness| {
+        let has_it = |peer: &Answer| {
+            peer.admitted().is_none_or(|it| !it.is_recovering && !may_lack_commit(it, witness))
+        };
+        (witness.is_recovering && !trouble.peers().any(has_it))
             || trouble.reports.is_outvoted(witness, &trouble.own)
     })
 }
@@ -115,7 +173,7 @@ mod tests {
 
     use super::*;
     use crate::replica::core::{Directive, GroupCore, Hold, Library, Obstacle, Step, StoreCore};
-    use crate::replica::extension::{EntryId, Extension};
+    use crate::replica::extension::Extension;
     use crate::replica::summary::tests::node;
 
     /// A member of 1, 2 and 3 whose log ends at this index and term.
@@ -135,6 +193,10 @@ mod tests {
         peer
     }
 
+    fn without_voters(peer: &Summary) -> Summary {
+        Summary { members: Default::default(), ..peer.clone() }
+    }
+
     /// Whether node 1 still waits for node 3 after these steps, which are a minute apart. No transfer succeeds, and the steps
     /// before the last may have ended before they reached the gate.
     fn waits_after(end: (u64, u64), steps: &[&[&Summary]]) -> bool {
@@ -143,21 +205,22 @@ mod tests {
     }
 
     fn waits_after_answers(end: (u64, u64), steps: &[Vec<Answer>]) -> bool {
-        let waits = waits_if(end, steps, 0);
-        assert_eq!(waits, waits_if(end, steps, steps.len() - 1));
+        let own = member(1, Role::Stopped, 0, end);
+        let waits = waits_if(&own, steps, 0);
+        assert_eq!(waits, waits_if(&own, steps, steps.len() - 1));
         waits
     }
 
-    fn waits_if((index, term): (u64, u64), steps: &[Vec<Answer>], unfinished: usize) -> bool {
+    fn waits_if(own: &Summary, steps: &[Vec<Answer>], unfinished: usize) -> bool {
         let mut core = GroupCore::new(GroupId(1), 1, Library::Openraft);
         let (mut store, mut trouble) = (StoreCore::default(), Trouble::default());
-        let facts = Facts { last: EntryId { index, term, leader: 0 }, ..Facts::default() };
+        let facts = Facts { last: own.extension.as_ref().unwrap().last, ..Facts::default() };
         let mut outcome = None;
         for (nth, answers) in steps.iter().enumerate() {
             core.seconds += 60;
             trouble.begin_step();
             for answer in answers {
-                trouble.add_answer(&member(1, Role::Stopped, 0, (index, term)), answer.clone());
+                trouble.add_answer(own, answer.clone());
             }
             if nth < unfinished {
                 continue;
@@ -241,6 +304,7 @@ mod tests {
         let witness = member(3, Role::Follower, 10, (10, 1));
         let accused = with_extension(&witness, |extension| extension.is_barred = true);
         assert!(waits_after((9, 1), &[&[&lacking, &accused]]));
+        assert!(waits_after((9, 1), &[&[&member(3, Role::Follower, 9, (9, 1))], &[&lacking, &accused]]));
         assert!(!waits_after((9, 1), &[&[&lacking, &accused], &[&lacking]]));
         assert!(waits_after((9, 1), &[&[&lacking, &witness], &[&lacking, &accused], &[&lacking]]));
     }
@@ -295,6 +359,40 @@ mod tests {
         assert!(waits_after((12, 1), &[&[&deposed, &witness], &[&deposed, &witness]]));
         let learner = Summary { node: 4, ..deposed };
         assert!(waits_after((9, 2), &[&[&learner, &Summary { is_recovering: true, ..witness }]]));
+    }
+
+    #[test]
+    fn a_longer_log_of_another_leader_of_the_term_may_lack_the_commit() {
+        let deposed = with_extension(&member(2, Role::Follower, 5, (12, 2)), |it| it.last.leader = 2);
+        let witness = member(3, Role::Follower, 10, (10, 2));
+        assert!(waits_after((9, 2), &[&[&deposed, &witness]]));
+        assert!(!waits_after((9, 2), &[&[&Summary { commit: 10, ..deposed }, &witness]]));
+        let lacking = member(2, Role::Follower, 5, (9, 2));
+        let witness = with_extension(&witness, |it| it.last.leader = 3);
+        assert!(waits_after((12, 2), &[&[&lacking, &witness]]));
+    }
+
+    #[test]
+    fn unknown_voters_do_not_end_the_wait() {
+        let lacking = member(2, Role::Stopped, 5, (9, 1));
+        let witness = member(3, Role::Follower, 10, (10, 1));
+        let waits_without_voters = |peers: &[&Summary]| {
+            let own = without_voters(&member(1, Role::Stopped, 0, (9, 1)));
+            waits_if(&own, &[peers.iter().copied().map(admitted).collect()], 0)
+        };
+        assert!(waits_without_voters(&[&lacking, &without_voters(&witness)]));
+        assert!(waits_without_voters(&[&without_voters(&lacking), &without_voters(&witness)]));
+        assert!(!waits_without_voters(&[&member(2, Role::Follower, 5, (10, 1)), &without_voters(&witness)]));
+    }
+
+    #[test]
+    fn a_silent_voter_may_have_the_commit_of_a_replaced_witness_that_knew_no_voters() {
+        let mut lacking = member(2, Role::Stopped, 5, (9, 1));
+        let witness = without_voters(&member(3, Role::Follower, 10, (10, 1)));
+        let replaced = Summary { is_recovering: true, ..member(3, Role::Stopped, 0, (0, 0)) };
+        assert!(!waits_after((9, 1), &[&[&lacking, &witness], &[&lacking, &replaced]]));
+        lacking.members.voters.insert(4);
+        assert!(waits_after((9, 1), &[&[&lacking, &witness], &[&lacking, &replaced]]));
     }
 
     #[test]

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use super::contacts::Contact;
 use super::gate::Proof;
-use super::lost_commit::lost_commit;
+use super::lost_commit::{lost_commit, witnesses};
 use super::repair::{Trouble, wait};
 use super::review::Answer;
 use super::waits::Wait;
@@ -184,7 +184,7 @@ impl GroupCore {
         }
         if hold != Hold::Behind {
             self.await_lost_commit(trouble, store, facts)?;
-            let witnesses = trouble.reports.witnesses(self.node, facts).map(|witness| witness.node);
+            let witnesses = witnesses(trouble, facts).map(|witness| witness.node);
             absent.extend(witnesses.filter(|node| !trouble.attempt.finished.contains(node)));
             absent.sort_unstable();
             absent.dedup();
@@ -194,7 +194,7 @@ impl GroupCore {
         } else if !absent.is_empty() && self.awaits(Wait::Transfer, store) {
             Err(wait(Obstacle::CutWrite { absent }))
         } else if !absent.is_empty() && hold == Hold::Crash {
-            // This node may have acknowledged the entries that it could not take. Their leader must not go on from there.
+            // This node may have acknowledged the entries that it could not take. A new term makes their leader forget that.
             let term = trouble.summaries().map(|peer| peer.term).fold(facts.term, u64::max);
             Ok(Proof::Logs { next_term: term.saturating_add(1) })
         } else {
