@@ -178,7 +178,9 @@ impl World {
         // A peer that has missed the node's absence still remembers its earlier replica. And a replacement that joins an older
         // group cannot know that its lost store was no member, nor can one whose peers had the group before they met it.
         let is_suspect = has_returned || (placement.is_declared && context.disk.exposure().amnesia);
-        if is_unaware || (may_learn_more && placement.is_declared) {
+        // A declaration outlasts a restart only from the group's first step after a peer has reported the lost store.
+        let may_be_unrecorded = may_learn_more || (context.disk.exposure().amnesia && view.applied <= 1);
+        if is_unaware || (may_be_unrecorded && placement.is_declared) {
             placement.aware_at = context.env.now() + PROBE_BACKOFF;
         }
         placement.is_current |=
