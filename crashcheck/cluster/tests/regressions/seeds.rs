@@ -131,6 +131,12 @@ const SEEDS: &[(Framework, u64, &str)] = &[
         79_006_541,
         "a member returns after 80 terms, and its copy of the log ends in a dropped one",
     ),
+    (RaftRs, 81_000_216, "a founder is restored from a backup that lacks the entries which only it had"),
+    (
+        Openraft010,
+        82_000_407,
+        "a replacement declares a group, meets a peer, and restarts before the next step",
+    ),
     (RaftRs, 11_109_069, "a witness meets a member that has followed a reverted one"),
 ];
 

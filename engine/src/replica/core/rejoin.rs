@@ -34,6 +34,11 @@ fn founded_at(trouble: &Trouble) -> Option<u64> {
     trouble.summaries().filter_map(|peer| peer.founded_at).max()
 }
 
+/// Whether this node is a founder, and a log with this end lacks some of the data with which it began. A backup of it may.
+fn lacks_founding(trouble: &Trouble, last: u64) -> bool {
+    trouble.own.founded_at.is_some_and(|founded_at| last < founded_at)
+}
+
 /// Whether no node that has answered has an entry that a leader of this cluster wrote.
 fn is_unwritten(trouble: &Trouble, facts: &Facts) -> bool {
     let end = founded_at(trouble).unwrap_or(FIRST_ENTRY.0 - 1);
@@ -295,6 +300,7 @@ impl GroupCore {
         facts.is_empty()
             && facts.term == 0
             && !was_seen
+            && !lacks_founding(trouble, facts.last.index)
             && !current(trouble).any(|peer| self.has_other_voters(peer))
             && has_witnesses
             && self.contacts.iter().map(Contact::node).all(|node| registry.groups.lists.contains_key(&node))
@@ -363,8 +369,11 @@ impl GroupCore {
         let is_complete = (is_unwritten && !self.has_any_past(trouble, store))
             || voters.iter().all(|set| !is_majority(set, may_have_forgotten));
         let can_elect = !is_unwritten && voters.iter().all(|set| is_majority(set, is_current));
+        // No quorum has acknowledged a founder's data, so the voters may all lack it.
+        let longest = current(trouble).map(|peer| peer.last).fold(facts.last.index, u64::max);
         is_complete
             && !can_elect
+            && !lacks_founding(trouble, longest)
             && voters.concat().contains(&self.node)
             && absent(trouble, facts, self.node, voters).is_empty()
             && self.unreached(trouble, store).is_none()
