@@ -92,8 +92,8 @@ pub struct RawEngine {
     /// Whether a supervisor has started the stall watchdog.
     is_watched: AtomicBool,
     snapshots_without_space: AtomicUsize,
-    /// Whether the store had been closed cleanly.
-    was_closed: bool,
+    /// The store had not been closed, and the logs have not been compared with the peers' since.
+    has_unconfirmed_crash: AtomicBool,
     /// What the supervisors of all groups share. Its type belongs to a higher layer.
     supervision: Mutex<Option<Arc<dyn Any + Send + Sync>>>,
 }
@@ -168,7 +168,7 @@ impl RawEngine {
             is_scrubbed: false.into(),
             is_watched: false.into(),
             snapshots_without_space: 0.into(),
-            was_closed: report.clean,
+            has_unconfirmed_crash: (!report.clean).into(),
             supervision: Mutex::default(),
         };
         engine.hold_groups();
@@ -190,8 +190,9 @@ impl RawEngine {
         failpoint!(CloseErrorLost if drained.is_err(), return Ok(()));
         drained?;
         background.remove_retired_snapshots()?;
-        // The open has cut a write, and the disk is too full to record that. After a clean close, a supervisor would no longer
-        // wait for the peers that may have that write.
+        self.record_unconfirmed_crash()?;
+        // The disk is too full to record a cut or a crash. After a clean close, a supervisor would no longer ask the peers that
+        // may have the last write.
         if !self.shared.audit_log.record_dropped_cut()? {
             return Ok(());
         }

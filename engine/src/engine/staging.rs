@@ -10,6 +10,7 @@ use seawall_format::types::Epoch;
 
 use super::RawEngine;
 use crate::inspect::identify;
+use crate::metadata::audit_log::TailDoubt;
 use crate::metadata::migration::{self, Role};
 use crate::metadata::{audit_log, highwater, identity};
 use crate::recovery::{self, Conditions, Examined};
@@ -43,7 +44,7 @@ impl Staging {
         let vfs = DynVfs::at(source);
         let store = identify(&vfs)?.shape.identity.store;
         let reached = highwater::read(&vfs, &store)?.map_or(0, |high| high.evidence);
-        if !audit_log::has_unconfirmed_cut(&audit_log::read(&vfs, &store)?, reached) {
+        if audit_log::tail_doubt(&audit_log::read(&vfs, &store)?, reached) != TailDoubt::Cut {
             return Ok(());
         }
         let (engine, _) = RawEngine::open_in(DynVfs::at(copy), &Options::default())?;

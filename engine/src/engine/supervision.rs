@@ -13,7 +13,7 @@ use seawall_format::types::{Digest, GroupId, Incarnation, Index, LogId, Position
 use super::RawEngine;
 use crate::commit::{RawTicket, State};
 use crate::failpoints::capacity;
-use crate::metadata::audit_log::{Act, CUT_CONFIRMED, CUT_POSSIBLE, Event};
+use crate::metadata::audit_log::{Act, CRASH_UNCONFIRMED, CUT_CONFIRMED, CUT_POSSIBLE, Event, TailDoubt};
 use crate::metadata::peer_files::PeerFiles;
 use crate::recovery::HISTORY_KEY;
 use crate::snapshot::wire;
@@ -201,21 +201,37 @@ impl RawEngine {
         true
     }
 
-    pub(crate) fn was_closed(&self) -> bool {
-        self.was_closed
+    /// The doubt from this open or an earlier one, until all groups have compared their logs with their peers'.
+    pub(crate) fn tail_doubt(&self) -> TailDoubt {
+        let has_crashed = self.has_unconfirmed_crash.load(Ordering::Relaxed);
+        self.shared.audit_log.tail_doubt().max(if has_crashed { TailDoubt::Crash } else { TailDoubt::None })
     }
 
-    /// Whether this open or an earlier one has cut a write, and some group has not compared its log with its peers' since.
-    pub(crate) fn has_unconfirmed_cut(&self) -> bool {
-        self.shared.audit_log.has_unconfirmed_cut()
+    /// Makes this store count as crashed, because it is a copy of one that may have.
+    pub(crate) fn inherit_crash(&self) {
+        self.has_unconfirmed_crash.store(true, Ordering::Relaxed);
+    }
+
+    /// A node crashes, and a tool or a start that fails closes its store before a supervisor has called the peers. The next
+    /// open finds a closed store, so only this record makes it ask them for a last write that was destroyed.
+    pub(super) fn record_unconfirmed_crash(&self) -> Result<()> {
+        let may_have_peers = self.is_supervised() || !self.peer_files().stores.content.is_empty();
+        if may_have_peers && self.tail_doubt() > self.shared.audit_log.tail_doubt() {
+            self.shared.audit_log.note(Event::new(Act::Cut, CRASH_UNCONFIRMED, 0..0))?;
+        }
+        Ok(())
     }
 
     pub(crate) fn record_possible_cut(&self) -> Result<()> {
         self.audit(Event::new(Act::Cut, CUT_POSSIBLE, 0..0))
     }
 
-    pub(crate) fn confirm_cut(&self) -> Result<()> {
-        self.audit(Event::new(Act::Mended, CUT_CONFIRMED, 0..0))
+    pub(crate) fn confirm_tail(&self) -> Result<()> {
+        if self.shared.audit_log.tail_doubt() != TailDoubt::None {
+            self.audit(Event::new(Act::Mended, CUT_CONFIRMED, 0..0))?;
+        }
+        self.has_unconfirmed_crash.store(false, Ordering::Relaxed);
+        Ok(())
     }
 
     pub(crate) fn record_unconfirmed_start(&self, group: GroupId, absent: &[u64]) -> Result<()> {

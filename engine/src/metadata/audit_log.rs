@@ -33,13 +33,26 @@ const DOING: &str = "writing the audit log";
 pub(crate) const CUT_CONFIRMED: &str = "the end of the log: the wait for the peers is over";
 /// The text of the event with which a supervisor treats a crash like a cut.
 pub(crate) const CUT_POSSIBLE: &str = "the end of the log: waiting for the peers after a crash";
+/// The text of the event with which a close keeps a crash from being forgotten.
+pub(crate) const CRASH_UNCONFIRMED: &str = "the end of the log: not compared with the peers since a crash";
 
-/// `true` for the cut of a torn tail, `false` for its confirmation, and `None` for any other event.
-fn leaves_cut_unconfirmed(event: &Event) -> Option<bool> {
+/// Why the ends of the logs must be compared with the peers'.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum TailDoubt {
+    None,
+    /// A last write that was destroyed completely would have left no trace.
+    Crash,
+    /// A write was cut, or may have been.
+    Cut,
+}
+
+/// The doubt that an event leaves, unless it has no effect on that.
+fn doubt_after(event: &Event) -> Option<TailDoubt> {
     match event.act {
-        Act::Cut if event.text.ends_with(".seg") && !event.bytes.is_empty() => Some(true),
-        Act::Cut if event.text == CUT_POSSIBLE => Some(true),
-        Act::Mended if event.text == CUT_CONFIRMED => Some(false),
+        Act::Cut if event.text.ends_with(".seg") && !event.bytes.is_empty() => Some(TailDoubt::Cut),
+        Act::Cut if event.text == CUT_POSSIBLE => Some(TailDoubt::Cut),
+        Act::Cut if event.text == CRASH_UNCONFIRMED => Some(TailDoubt::Crash),
+        Act::Mended if event.text == CUT_CONFIRMED => Some(TailDoubt::None),
         _ => None,
     }
 }
@@ -59,15 +72,15 @@ pub(crate) fn has_all_events(log: &Evidence, reached: u64) -> bool {
     log.newest() >= reached && newest_events(log).any(is_creation)
 }
 
-/// Whether a write was cut, or may have been, and the log has not been compared with the peers' since.
-pub(crate) fn has_unconfirmed_cut(log: &Evidence, reached: u64) -> bool {
+/// The doubt that the events leave.
+pub(crate) fn tail_doubt(log: &Evidence, reached: u64) -> TailDoubt {
     // An older copy of the file was put back. The events that it lacks may include a cut.
     if log.newest() < reached {
-        return true;
+        return TailDoubt::Cut;
     }
     // A node cuts a write, and restarts after 64 repairs while a peer is still absent. It must go on waiting for that peer.
-    let newest = newest_events(log).find_map(|noted| leaves_cut_unconfirmed(&noted.event));
-    newest.unwrap_or(!has_all_events(log, reached))
+    let newest = newest_events(log).find_map(|noted| doubt_after(&noted.event));
+    newest.unwrap_or(if has_all_events(log, reached) { TailDoubt::None } else { TailDoubt::Cut })
 }
 
 /// Reads the audit log. Corruption is described in the result, and is not an error.
@@ -105,7 +118,7 @@ pub(crate) struct AuditLog {
     epoch: Epoch,
     newest: AtomicU64,
     is_incomplete: AtomicBool,
-    has_unconfirmed_cut: AtomicBool,
+    tail_doubt: Mutex<TailDoubt>,
     /// Held while an event is written and synced. The file is `None` while there is no space to create it.
     end: Mutex<(Option<DynFile>, AppendState)>,
 }
@@ -120,7 +133,7 @@ struct AppendState {
     /// twice.
     tried: Vec<Event>,
     findings: Findings,
-    /// The event of a cut that is not in the file, although nothing there shows a gap.
+    /// The event of a cut or a crash that is not in the file, although nothing there shows a gap.
     dropped_cut: Option<Event>,
 }
 
@@ -160,7 +173,7 @@ impl AuditLog {
     ) -> io::Result<Self> {
         let (newest, findings) = (found.newest().max(reached), Findings::of(found, reached));
         let with = |file, end| Self {
-            has_unconfirmed_cut: has_unconfirmed_cut(found, reached).into(),
+            tail_doubt: Mutex::new(tail_doubt(found, reached)),
             ..Self::after(vfs, file, store, epoch, newest, end)
         };
         if found.missing {
@@ -198,13 +211,13 @@ impl AuditLog {
             epoch,
             newest: newest.into(),
             is_incomplete,
-            has_unconfirmed_cut: false.into(),
+            tail_doubt: Mutex::new(TailDoubt::None),
             end,
         }
     }
 
-    pub(crate) fn has_unconfirmed_cut(&self) -> bool {
-        self.has_unconfirmed_cut.load(Ordering::Relaxed)
+    pub(crate) fn tail_doubt(&self) -> TailDoubt {
+        *lock(&self.tail_doubt)
     }
 
     /// Whether the file or an event could not be written because the disk was full.
@@ -223,8 +236,8 @@ impl AuditLog {
     pub(crate) fn note(&self, event: Event) -> Result<()> {
         let (file, end) = &mut *lock(&self.end);
         self.note_locked(file, end, &event)?;
-        if let Some(is_cut) = leaves_cut_unconfirmed(&event) {
-            self.has_unconfirmed_cut.store(is_cut, Ordering::Relaxed);
+        if let Some(doubt) = doubt_after(&event) {
+            *lock(&self.tail_doubt) = doubt;
         }
         Ok(())
     }
@@ -252,8 +265,9 @@ impl AuditLog {
 
     fn note_locked(&self, file: &mut Option<DynFile>, end: &mut AppendState, event: &Event) -> Result<()> {
         let is_written = self.append(file, end, event).map_err(Error::space(DOING, NAME))?;
-        if let Some(is_cut) = leaves_cut_unconfirmed(event) {
-            end.dropped_cut = (is_cut && !is_written && file.is_some()).then(|| event.clone());
+        if let Some(doubt) = doubt_after(event) {
+            let is_dropped = doubt != TailDoubt::None && !is_written && file.is_some();
+            end.dropped_cut = is_dropped.then(|| event.clone());
         }
         if is_written {
             return Ok(());
@@ -413,13 +427,16 @@ mod tests {
     fn a_cut_counts_as_unconfirmed_unless_the_events_show_otherwise() {
         let cut = Event::new(Act::Cut, CUT_POSSIBLE, 0..0);
         let confirmation = Event::new(Act::Mended, CUT_CONFIRMED, 0..0);
+        let crash = Event::new(Act::Cut, CRASH_UNCONFIRMED, 0..0);
         // The last relevant event, the number of later ones, how many more are lost, and the result.
         let cases = [
-            (None, 5, 0, false),
-            (Some(&cut), 5, 0, true),
-            (Some(&confirmation), 5, 0, false),
-            (Some(&cut), SLOTS, 0, true),
-            (Some(&confirmation), 5, 1, true),
+            (None, 5, 0, TailDoubt::None),
+            (Some(&cut), 5, 0, TailDoubt::Cut),
+            (Some(&crash), 5, 0, TailDoubt::Crash),
+            (Some(&confirmation), 5, 0, TailDoubt::None),
+            (Some(&cut), SLOTS, 0, TailDoubt::Cut),
+            (Some(&crash), SLOTS, 0, TailDoubt::Cut),
+            (Some(&confirmation), 5, 1, TailDoubt::Cut),
         ];
         for (event, later, lost, expected) in cases {
             let (vfs, audit_log) = audit_log(0);
@@ -430,7 +447,7 @@ mod tests {
             for epoch in [4, 5] {
                 let found = read(&vfs.erased(), &STORE).unwrap();
                 let next = AuditLog::open(&vfs.erased(), &STORE, Epoch(epoch), &found, reached).unwrap();
-                assert_eq!(next.has_unconfirmed_cut(), expected, "{event:?}, {later} later, {lost} lost");
+                assert_eq!(next.tail_doubt(), expected, "{event:?}, {later} later, {lost} lost");
                 next.note(Event::new(Act::Mended, NAME, 0..0)).unwrap();
             }
         }
@@ -442,7 +459,7 @@ mod tests {
         for epoch in [4, 5] {
             let found = read(&vfs.erased(), &STORE).unwrap();
             let next = AuditLog::open(&vfs.erased(), &STORE, Epoch(epoch), &found, found.newest()).unwrap();
-            assert!(next.has_unconfirmed_cut(), "epoch {epoch}");
+            assert_eq!(next.tail_doubt(), TailDoubt::Cut, "epoch {epoch}");
             next.note(Event::new(Act::Mended, NAME, 0..0)).unwrap();
         }
     }

@@ -12,6 +12,7 @@
 //! | `gate` | whether a group may vote |
 //! | `rejoin`, `tail` | the proofs for an empty or stale store, and for one that may have lost its last write |
 //! | `lost_commit` | which commits such a store must never go on without |
+//! | `unstored` | when a raft-rs leader's answer shows all that it has sent |
 //! | `waits` | how long a silent witness is waited for |
 //! | `review` | whether the peers' histories and memberships let the node go on |
 //! | `repair` | the order of the remedies for corruption, and for a replacement |
@@ -33,6 +34,7 @@ mod review;
 mod saving;
 mod store;
 mod tail;
+mod unstored;
 mod waits;
 mod witness;
 
@@ -73,6 +75,8 @@ pub(super) struct GroupCore {
     library: Library,
     /// `None` while Raft is stopped.
     raft: Option<RaftState>,
+    /// Until the next step, Raft may lead in any term above this one.
+    may_lead_after: Option<u64>,
     configuration: Configuration,
     /// The highest index that is known to be committed. The stored commit index may be lower.
     commit: u64,
@@ -124,6 +128,7 @@ impl GroupCore {
             node,
             library,
             raft: None,
+            may_lead_after: None,
             configuration: Configuration::default(),
             commit: 0,
             kept_applied: None,
@@ -159,6 +164,8 @@ impl GroupCore {
         is_new_second: bool,
     ) -> bool {
         self.observe(raft);
+        let follows = |raft: RaftState| raft.role != Role::Leader && raft.has_leader;
+        self.may_lead_after = raft.map(|raft| if follows(raft) { raft.term } else { 0 });
         self.contacts.iter_mut().for_each(Contact::begin_step);
         if let Some(trouble) = &mut self.trouble {
             trouble.begin_step();
@@ -258,6 +265,11 @@ impl GroupCore {
         }
     }
 
+    /// Whether Raft may have sent entries that the store does not have yet. openraft sends only what it reads from the store.
+    pub(super) fn may_lead_raft_rs(&self, facts: &Facts) -> bool {
+        self.library == Library::RaftRs && self.may_lead_after.is_some_and(|term| term < facts.term)
+    }
+
     /// If this node leads, the leader in the ids of its entries.
     pub(super) fn leader_tag(&self, facts: &Facts) -> Option<u64> {
         self.raft.filter(|_| self.role(facts) == Role::Leader).map(|raft| raft.leader_tag)
@@ -314,6 +326,7 @@ impl GroupCore {
             Step::Done(Directive::Start) if self.library.keeps_state_machine() => {
                 self.end_trouble();
                 self.kept_applied.get_or_insert(0);
+                self.may_lead_after = Some(facts.term);
             }
             _ => {}
         }

@@ -59,6 +59,9 @@ pub(crate) struct Extension {
     /// In a reply: the sender has another history because it was reverted or has lost its store, and will stop.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub yields: bool,
+    /// In a reply to a stopped node: the sender may be a raft-rs leader, which sends entries before it stores them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub may_lead: bool,
 }
 
 /// Identifies an entry in any replica's log.

@@ -39,6 +39,7 @@ pub use super::window::{Window, entries_per_call};
 use super::{Fault, RawReplica, Role, Summary};
 pub use crate::engine::RawEngine;
 use crate::engine::Stopwatch;
+use crate::metadata::audit_log::TailDoubt;
 use crate::state::submit::{Op, WriteBatch};
 use crate::sync::{Mutex, lock};
 use crate::types::error::Error;
@@ -73,8 +74,11 @@ struct Store {
 impl Store {
     fn of(engine: &RawEngine) -> Arc<Self> {
         engine.supervision(|| {
-            let doubt = engine.has_unconfirmed_cut().then_some(Hold::Cut);
-            let doubt = doubt.or((!engine.was_closed()).then_some(Hold::Crash));
+            let doubt = match engine.tail_doubt() {
+                TailDoubt::None => None,
+                TailDoubt::Crash => Some(Hold::Crash),
+                TailDoubt::Cut => Some(Hold::Cut),
+            };
             // A node stores a term before it acknowledges anything.
             let has_term = |id: &_| engine.vitals(*id, *id).is_ok_and(|it| it.term > 0);
             let (groups, mut unvoted): (BTreeSet<_>, BTreeSet<_>) =
@@ -174,13 +178,15 @@ impl Supervised {
         if library == Library::Openraft {
             replica.history.never_block();
         }
+        let initial_last = replica.engine.group(replica.log).map_or(0, |status| status.last.index.0);
+        warnings::warn_if_founding_is_incomplete(&replica, initial_last);
         let store = Store::of(&replica.engine);
         lock(&store.core).add_group(replica.log);
         Self {
             state: Mutex::new(state),
             sightings_turn: Mutex::default(),
             store,
-            initial_last: replica.engine.group(replica.log).map_or(0, |status| status.last.index.0),
+            initial_last,
             replica,
             incarnation,
             node,

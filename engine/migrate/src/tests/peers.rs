@@ -7,7 +7,7 @@ use std::sync::Arc;
 use raft::RawNode;
 use raft::eraftpb::Message;
 use seawall::{CreateOptions, Engine, GroupId, Options, Release};
-use seawall_raft::{Action, Group, Running, Supervisor, Writer};
+use seawall_raft::{Action, Group, Running, Supervisor, Wait, Writer};
 
 use super::{assert_fails, temporary};
 use crate::raft_rs::migrate;
@@ -123,6 +123,14 @@ fn no_migration_of_either_node_changes_whether_a_store_is_stale() {
             );
         }
     }
+}
+
+#[test]
+fn the_copy_of_a_supervised_store_compares_its_log_as_after_a_crash() {
+    let (_dir, [_, current, _]) = begin();
+    let supervisor = Supervisor::new(&open(&moved(&current, 2), 2, false), 2).with_peer_wait(None);
+    let action = supervisor.step(None, |_, _| None).unwrap();
+    assert!(matches!(action, Action::Wait(Wait::CutWrite { .. })), "{action:?}");
 }
 
 #[test]

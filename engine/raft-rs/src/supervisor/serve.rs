@@ -59,6 +59,8 @@ impl<V: Vfs> Supervisor<V> {
         let (peer, request) = Request::decode(request).ok_or_else(malformed)?;
         self.check_owner_for_peer()?;
         self.group.status().map_err(io::Error::other)?;
+        // The caller takes the summary to be at least as new as this step.
+        let steps = self.core.seconds();
         let (summary, is_admitted) = self.core.on_request(&peer)?;
         self.core.save_peers();
         let answer =
@@ -67,7 +69,7 @@ impl<V: Vfs> Supervisor<V> {
             tracing::debug!(peer = peer.node, %error, "a peer's request cannot be fulfilled");
             Vec::new()
         });
-        Ok(Reply { summary, steps: self.core.seconds(), answer }.encode())
+        Ok(Reply { summary, steps, answer }.encode())
     }
 
     fn answer(&self, request: Request, own: &Summary, peer: u64, min_entries: usize) -> raft::Result<Fields> {

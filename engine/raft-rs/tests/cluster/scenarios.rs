@@ -176,15 +176,16 @@ struct Member {
 
 impl Member {
     fn open(id: u64, remains: Remains, mode: Mode) -> Self {
-        Self::open_with(id, remains, mode, false)
+        Self::open_with(id, remains, mode, None)
     }
 
-    fn open_with(id: u64, Remains { vfs, state }: Remains, mode: Mode, is_automatic: bool) -> Self {
+    /// With a cluster id, it uses the automatic intent.
+    fn open_with(id: u64, Remains { vfs, state }: Remains, mode: Mode, cluster: Option<u64>) -> Self {
         let options =
             Options { driver: Driver::Caller, zstd_level: None, chunk_bytes: 1024, ..Options::default() };
         let builder = Engine::builder().options(options);
-        let create = CreateOptions { segment_bytes: 256 << 10, ..CreateOptions::new(1, id) };
-        let opened = if is_automatic {
+        let opened = if let Some(cluster) = cluster {
+            let create = CreateOptions { segment_bytes: 256 << 10, ..CreateOptions::new(cluster, id) };
             builder.open_auto_in(vfs.clone(), &create)
         } else {
             builder.open_in(vfs.clone())
@@ -370,10 +371,12 @@ impl Sim {
             raw.raft.set_randomized_election_timeout(4 + 2 * raw.raft.id as usize);
             raw.tick();
         }
-        for _ in 0..4 {
-            let mail: Vec<_> = self.members.values_mut().filter_map(Member::handle_ready).flatten().collect();
-            mail.into_iter().for_each(|message| self.deliver(message));
-        }
+        (0..4).for_each(|_| self.exchange());
+    }
+
+    fn exchange(&mut self) {
+        let mail: Vec<_> = self.members.values_mut().filter_map(Member::handle_ready).flatten().collect();
+        mail.into_iter().for_each(|message| self.deliver(message));
     }
 
     fn deliver(&mut self, message: Message) {

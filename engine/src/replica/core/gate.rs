@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 
 use super::lost_commit::lost_commit;
 use super::repair::Trouble;
+use super::unstored::FirstAnswers;
 use super::{Change, Facts, GroupCore, Remedy, Step, StoreCore};
 
 /// Why a group may not vote. If several reasons apply, it is the first of these.
@@ -56,8 +57,11 @@ pub(super) struct Attempt {
     pub(super) token_from: Option<u64>,
     /// A commit index that covers the token.
     pub(super) committed_at: Option<u64>,
-    /// The peers whose logs had nothing that this one lacks.
+    /// The peers from which there is nothing more to take.
     pub(super) finished: BTreeSet<u64>,
+    /// The peers whose entries have been compared with this log's, one by one.
+    pub(super) compared: BTreeSet<u64>,
+    pub(super) first_answers: FirstAnswers,
     pub(super) highest_term: u64,
     /// The last index in the previous step.
     pub(super) last: u64,
@@ -75,6 +79,9 @@ impl GroupCore {
         let generation = store.registry.generation();
         if trouble.attempt.subject != Some((hold, generation)) {
             trouble.attempt = Attempt { subject: Some((hold, generation)), ..Attempt::default() };
+        }
+        if hold == Hold::Stale || self.must_await_voters(store) {
+            trouble.note_first_answers();
         }
         // If the new term could not be stored, the proof is from an earlier step. A peer may have reported a lost commit since.
         if matches!(hold, Hold::Cut | Hold::Crash) && lost_commit(trouble, facts).is_some() {

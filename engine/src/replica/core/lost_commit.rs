@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use self::Presence::{Absent, Present, Unknown};
 use super::Facts;
 use super::repair::Trouble;
 use super::review::Answer;
@@ -19,8 +20,8 @@ pub(super) struct Reports(BTreeMap<u64, Report>);
 struct Report {
     latest: Summary,
     is_of_this_step: bool,
-    /// The answer with the highest commit index, which a restart may lower. That of a peer whose log may be a fork's is not
-    /// kept, because such a peer may stop for good.
+    /// The answer with the highest commit index, which a restart may lower. It is not kept for a peer that may have
+    /// forked, because such a peer may stop for good.
     highest_commit: Option<Summary>,
 }
 
@@ -29,28 +30,39 @@ fn end_of(peer: &Summary) -> Option<EntryId> {
     Some(EntryId { index: end.index.max(peer.last), ..end })
 }
 
-/// Whether a log with this end lacks a witness's commit. A deposed leader's may be longer, and lack it all the same.
-fn ends_before_commit(end: EntryId, witness: &Summary) -> bool {
-    end.index < witness.commit || term_in(&witness.terms, witness.commit).is_some_and(|term| end.term < term)
+/// Whether a log has the entry at a witness's commit index.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Presence {
+    Present,
+    Absent,
+    /// The log ends in that entry's term, but under another leader. Only the library can order the two.
+    Unknown,
 }
 
-/// Whether a log ends in the term of a witness's commit, but under another leader of that term. Only the library can order them.
-fn ends_under_other_leader(end: EntryId, witness: &Summary) -> bool {
-    let is_other = match end_of(witness).filter(|last| last.term == end.term) {
-        Some(last) => last.leader != end.leader,
-        None => witness.leaderships().iter().any(|it| it.term == end.term && it.leader != end.leader),
-    };
-    is_other && term_in(&witness.terms, witness.commit) == Some(end.term)
-}
+impl Presence {
+    fn in_log(end: EntryId, commit: u64, witness: &Summary) -> Self {
+        let term = term_in(&witness.terms, witness.commit);
+        let has_other_leader = match end_of(witness).filter(|last| last.term == end.term) {
+            Some(last) => last.leader != end.leader,
+            None => witness.leaderships().iter().any(|it| it.term == end.term && it.leader != end.leader),
+        };
+        // A deposed leader's log may be longer, and lack the entry all the same.
+        if end.index < witness.commit || term.is_some_and(|term| end.term < term) {
+            Self::Absent
+        } else if commit < witness.commit && term == Some(end.term) && has_other_leader {
+            Self::Unknown
+        } else {
+            Self::Present
+        }
+    }
 
-fn lacks_commit(peer: &Summary, witness: &Summary) -> bool {
-    end_of(peer).map_or(peer.last < witness.commit, |end| ends_before_commit(end, witness))
-}
-
-fn may_lack_commit(peer: &Summary, witness: &Summary) -> bool {
-    lacks_commit(peer, witness)
-        || (peer.commit < witness.commit
-            && end_of(peer).is_some_and(|end| ends_under_other_leader(end, witness)))
+    fn on(peer: &Summary, witness: &Summary) -> Self {
+        match end_of(peer) {
+            Some(end) => Self::in_log(end, peer.commit, witness),
+            None if peer.last < witness.commit => Self::Absent,
+            None => Self::Present,
+        }
+    }
 }
 
 /// A stopped node knows none if they are in a snapshot that it cannot read.
@@ -94,7 +106,7 @@ impl Reports {
             && self
                 .latest_of(peer.node)
                 .is_some_and(|previous| leads(previous) && previous.last < peer.commit)
-            && !self.commits().any(|witness| may_lack_commit(peer, witness))
+            && self.commits().all(|witness| Presence::on(peer, witness) == Present)
     }
 
     fn latest_of(&self, node: u64) -> Option<&Summary> {
@@ -119,14 +131,16 @@ impl Reports {
             voters.extend(self.latest().chain([own]).flat_map(|node| &node.members.voters));
         }
         let lacks_it = |node: &u64| {
-            *node == own.node || self.latest_of(*node).is_some_and(|peer| lacks_commit(peer, witness))
+            *node == own.node
+                || self.latest_of(*node).is_some_and(|peer| Presence::on(peer, witness) == Absent)
         };
         !voters.is_empty() && voters.into_iter().chain([&witness.node]).all(lacks_it)
     }
 
     /// Whether the nodes that lack a commit could elect a leader. Some of them have then lost it.
     fn is_outvoted(&self, witness: &Summary, own: &Summary) -> bool {
-        let peers = self.latest().filter(|peer| !peer.is_recovering && may_lack_commit(peer, witness));
+        let peers =
+            self.latest().filter(|peer| !peer.is_recovering && Presence::on(peer, witness) != Present);
         let lacking: Vec<_> = peers.chain([own]).collect();
         let nodes = || lacking.iter().map(|peer| peer.node);
         // The lost entry may be the one that has changed the voters. A peer that has a later change refuses this node.
@@ -147,11 +161,11 @@ impl Reports {
 /// The peers that have reported a commit which this log may lack, and which some log may still have.
 pub(super) fn witnesses<'a>(trouble: &'a Trouble, facts: &'a Facts) -> impl Iterator<Item = &'a Summary> {
     trouble.reports.commits().filter(|witness| {
-        let is_compared = trouble.attempt.finished.contains(&witness.node);
-        let may_lack_it = ends_before_commit(facts.last, witness)
-            || (facts.commit < witness.commit
-                && !is_compared
-                && ends_under_other_leader(facts.last, witness));
+        let may_lack_it = match Presence::in_log(facts.last, facts.commit, witness) {
+            Present => false,
+            Absent => true,
+            Unknown => !trouble.attempt.compared.contains(&witness.node),
+        };
         witness.commit > FIRST_ENTRY.0 && may_lack_it && !trouble.reports.is_gone(witness, &trouble.own)
     })
 }
@@ -160,7 +174,7 @@ pub(super) fn witnesses<'a>(trouble: &'a Trouble, facts: &'a Facts) -> impl Iter
 pub(super) fn lost_commit<'a>(trouble: &'a Trouble, facts: &'a Facts) -> Option<&'a Summary> {
     witnesses(trouble, facts).find(|witness| {
         let has_it = |peer: &Answer| {
-            peer.admitted().is_none_or(|it| !it.is_recovering && !may_lack_commit(it, witness))
+            peer.admitted().is_none_or(|it| !it.is_recovering && Presence::on(it, witness) == Present)
         };
         (witness.is_recovering && !trouble.peers().any(has_it))
             || trouble.reports.is_outvoted(witness, &trouble.own)
@@ -370,6 +384,14 @@ mod tests {
         let lacking = member(2, Role::Follower, 5, (9, 2));
         let witness = with_extension(&witness, |it| it.last.leader = 3);
         assert!(waits_after((12, 2), &[&[&lacking, &witness]]));
+    }
+
+    #[test]
+    fn a_witness_that_was_skipped_is_not_taken_for_compared() {
+        let lacking = member(2, Role::Follower, 5, (9, 2));
+        let witness = with_extension(&member(3, Role::Follower, 10, (10, 2)), |it| it.last.leader = 3);
+        let stale = Summary { is_recovering: true, ..with_extension(&witness, |it| it.is_barred = true) };
+        assert!(waits_after((12, 2), &[&[&lacking, &witness], &[&lacking, &stale]]));
     }
 
     #[test]

@@ -34,11 +34,6 @@ fn founded_at(trouble: &Trouble) -> Option<u64> {
     trouble.summaries().filter_map(|peer| peer.founded_at).max()
 }
 
-/// Whether this node is a founder, and a log with this end lacks some of the data with which it began. A backup of it may.
-fn lacks_founding(trouble: &Trouble, last: u64) -> bool {
-    trouble.own.founded_at.is_some_and(|founded_at| last < founded_at)
-}
-
 /// Whether no node that has answered has an entry that a leader of this cluster wrote.
 fn is_unwritten(trouble: &Trouble, facts: &Facts) -> bool {
     let end = founded_at(trouble).unwrap_or(FIRST_ENTRY.0 - 1);
@@ -300,7 +295,7 @@ impl GroupCore {
         facts.is_empty()
             && facts.term == 0
             && !was_seen
-            && !lacks_founding(trouble, facts.last.index)
+            && !facts.lacks_founding(facts.last.index)
             && !current(trouble).any(|peer| self.has_other_voters(peer))
             && has_witnesses
             && self.contacts.iter().map(Contact::node).all(|node| registry.groups.lists.contains_key(&node))
@@ -373,7 +368,7 @@ impl GroupCore {
         let longest = current(trouble).map(|peer| peer.last).fold(facts.last.index, u64::max);
         is_complete
             && !can_elect
-            && !lacks_founding(trouble, longest)
+            && !facts.lacks_founding(longest)
             && voters.concat().contains(&self.node)
             && absent(trouble, facts, self.node, voters).is_empty()
             && self.unreached(trouble, store).is_none()
@@ -391,7 +386,8 @@ impl GroupCore {
         } else {
             peers.all(|peer| adoption(peer, facts, false).is_none() || trouble.has_adopted(peer.node))
         };
-        has_all && self.can_compare(trouble, store, facts, &voters)
+        let may_be_more = trouble.peers().any(|peer| trouble.attempt.first_answers.may_hide_entries(peer));
+        has_all && !may_be_more && self.can_compare(trouble, store, facts, &voters)
     }
 }
 

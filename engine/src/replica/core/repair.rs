@@ -165,6 +165,19 @@ impl Trouble {
         self.adopted.contains(&peer)
     }
 
+    pub(super) fn note_first_answers(&mut self) {
+        let peers = self.answers.iter().filter(|answer| answer.is_admitted);
+        peers.for_each(|answer| self.attempt.first_answers.add(answer));
+    }
+
+    /// Notes that there is nothing more to take from a peer, unless a later answer may show more of its log.
+    pub(super) fn finish(&mut self, node: u64) {
+        let first_answers = &self.attempt.first_answers;
+        if !self.peers().any(|peer| peer.node == node && first_answers.may_hide_entries(peer)) {
+            self.attempt.finished.insert(node);
+        }
+    }
+
     /// A remedy without which the step cannot go on.
     pub(super) fn require(&self, remedy: Remedy) -> Step {
         self.untried([remedy]).unwrap_or(wait(Obstacle::Failed))
@@ -295,7 +308,8 @@ impl GroupCore {
                 trouble.uncompared.push(peer);
             }
             (Remedy::Ask(peer, Task::AdoptLog { .. }), Outcome::Finished) => {
-                trouble.attempt.finished.insert(peer);
+                trouble.finish(peer);
+                trouble.attempt.compared.insert(peer);
                 trouble.adopted.push(peer);
                 trouble.forget_log();
                 trouble.tried.retain(|remedy| *remedy != Remedy::ReadLog);

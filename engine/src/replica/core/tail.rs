@@ -177,7 +177,7 @@ impl GroupCore {
                 None => finished.push(answer.node),
             }
         }
-        trouble.attempt.finished.extend(finished);
+        finished.into_iter().for_each(|node| trouble.finish(node));
         remedies.sort_by_key(|remedy| matches!(remedy, Remedy::FetchSnapshot { .. }));
         if let Some(step) = trouble.untried(remedies) {
             return Err(step);
@@ -225,6 +225,7 @@ impl GroupCore {
         // A peer that has had nothing to give may get the entry, or a snapshot of it.
         for node in trouble.answered() {
             trouble.attempt.finished.remove(&node);
+            trouble.attempt.compared.remove(&node);
         }
         Err(wait(Obstacle::CutWrite { absent: vec![peer] }))
     }

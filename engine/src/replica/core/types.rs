@@ -51,6 +51,8 @@ pub(crate) struct Facts {
     pub purged: u64,
     pub last: EntryId,
     pub history: Option<u64>,
+    /// On a founder that has a hold, the index of the new cluster's first membership.
+    pub founded_at: Option<u64>,
     /// Why it may not vote.
     pub hold: Option<Hold>,
     /// A recovering group has uncommitted entries outside its log.
@@ -76,6 +78,11 @@ impl Facts {
 
     pub(crate) fn must_catch_up(&self) -> bool {
         self.is_recovering() || self.is_stale()
+    }
+
+    /// Whether a log with this end lacks entries with which this node has founded the cluster. A restore leaves out corrupt ones.
+    pub(crate) fn lacks_founding(&self, last: u64) -> bool {
+        self.founded_at.is_some_and(|founded_at| last < founded_at)
     }
 
     /// Whether it has no entry that a leader wrote.

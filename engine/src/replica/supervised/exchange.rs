@@ -308,13 +308,14 @@ impl Supervised {
         // An accused store may be an old copy, which lacks entries that this node has acknowledged.
         let question = asked.and_then(|asked| asked.question).filter(|_| admission == Admission::Admitted);
         let possession = question.map(|question| self.possession(question).unwrap_or(Possession::Unknown));
-        let summary = self.summary_with(Some(peer.node), |_, extension| {
+        let summary = self.summary_with(Some(peer.node), |facts, extension| {
             extension.bulletin =
                 asked.and_then(|it| it.since).map(|since| lock(&self.store.core).bulletin(since));
             extension.question = question;
             extension.possession = possession;
             extension.is_barred |= admission == Admission::Undecided;
             extension.yields = testimony.yields();
+            extension.may_lead = peer.role == Role::Stopped && lock(&self.state).core.may_lead_raft_rs(facts);
             if let Some(request) = peer.greeting().filter(|_| is_checked) {
                 self.answer_greeting(request, extension);
             }

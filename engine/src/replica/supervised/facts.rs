@@ -70,7 +70,9 @@ impl Supervised {
             None if vitals.is_recovering => Some(Hold::Recovering),
             None => doubt,
         };
+        let founded_at = hold.and_then(|_| History::founded_at(&replica.engine, replica.log));
         Ok(Some(Facts {
+            founded_at: founded_at.map(|index| index.0),
             generation,
             store_generation,
             hold,

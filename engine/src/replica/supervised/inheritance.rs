@@ -46,6 +46,8 @@ pub fn inherit(source: &Path, copy: &Path) -> Result<()> {
         return Ok(());
     }
     let (engine, _) = RawEngine::open_in(DynVfs::at(copy), &Options::default())?;
+    // The migration has opened the source, so that no longer shows whether it had been closed.
+    engine.inherit_crash();
     // A store that gains a group keeps its own generation.
     let own = super::stores::load_registry(&engine);
     let has_run = own.generation() > 0 || !own.stores.marks.is_empty();

@@ -8,6 +8,7 @@ use seawall_format::types::{Entry, GroupId, Index};
 
 use super::{Change, Configuration, Supervised};
 use crate::engine::{RawEngine, Stopwatch};
+use crate::metadata::audit_log::TailDoubt;
 use crate::replica::RawReplica;
 use crate::state::submit::WriteBatch;
 use crate::sync::{Mutex, lock};
@@ -123,7 +124,7 @@ impl Supervised {
     pub(super) fn record_wait(&self) {
         let engine = &self.replica.engine;
         let _excludes_confirmation = lock(&self.store.has_recorded_going_on);
-        let is_due = !engine.has_unconfirmed_cut()
+        let is_due = engine.tail_doubt() != TailDoubt::Cut
             && self.with(|core, store| core.must_await_voters(store) || store.awaits_lost_commit());
         if is_due && let Err(error) = engine.record_possible_cut() {
             tracing::warn!(%error, "the wait for the peers will be recorded later");
@@ -162,6 +163,6 @@ impl Supervised {
             *has_recorded = true;
         }
         let has_confirmed_all = lock(&self.store.core).has_confirmed_all();
-        if has_confirmed_all && engine.has_unconfirmed_cut() { engine.confirm_cut() } else { Ok(()) }
+        if has_confirmed_all { engine.confirm_tail() } else { Ok(()) }
     }
 }

@@ -5,7 +5,8 @@ use std::sync::Once;
 use std::time::Duration;
 
 use super::{Configuration, Supervised};
-use crate::replica::Summary;
+use crate::replica::history::History;
+use crate::replica::{RawReplica, Summary};
 use crate::sync::lock;
 
 /// How long an application may take to start Raft before it is reminded of the next step.
@@ -129,5 +130,16 @@ impl Supervised {
         if stored != own && configuration.nodes().any(|node| node == stored) {
             self.warn(&self.store.warnings.other_id, format_args!("the supervisor was given id {own}, but the store belongs to member {stored}: pass it this node's Raft id"));
         }
+    }
+}
+
+pub(super) fn warn_if_founding_is_incomplete(replica: &RawReplica, last: u64) {
+    if let Some(founded_at) = History::founded_at(&replica.engine, replica.log).filter(|it| it.0 > last) {
+        tracing::warn!(
+            group = replica.log.0,
+            "this store has lost entries {} to {founded_at}, with which it founded the cluster, and waits for a member that \
+             has them. If none has, found another cluster from the same sources",
+            last + 1
+        );
     }
 }

@@ -1,7 +1,9 @@
 //! The supervisor keeps every copy of what may be committed, and discards only what cannot be.
 
+use std::sync::Arc;
+
 use seawall::replica::Fault;
-use seawall::{Store, Vote, WriteBatch};
+use seawall::{Driver, Engine, Options, Store, Vote, WriteBatch};
 use seawall_raft::{Action, Group, Running, Supervisor, Wait, Writer};
 
 use super::{GROUP, Member, Mode, ROUNDS_PER_STEP, Remains, Sim, command, durably};
@@ -15,6 +17,13 @@ pub(super) fn cluster(size: u64) -> Sim {
 
 pub(super) fn disk_of(sim: &Sim, id: u64) -> Remains {
     Remains { vfs: sim.members[&id].vfs.clone(), state: Default::default() }
+}
+
+pub(super) fn close(sim: &mut Sim, id: u64) -> Remains {
+    let remains = disk_of(sim, id);
+    let engine = sim.members.remove(&id).unwrap().group.engine().clone();
+    Arc::into_inner(engine).unwrap().close().unwrap();
+    remains
 }
 
 /// Lets a node write its `Ready`, and delivers the messages.
@@ -87,6 +96,82 @@ fn a_zeroed_last_write_is_restored_from_a_running_leader() {
             sim.members.values().for_each(|member| member.snapshot(0));
         }
         sim.boot(2, follower);
+        sim.check_service(0..4);
+    }
+}
+
+#[test]
+fn a_close_before_the_first_calls_does_not_end_the_comparison_after_a_crash() {
+    for has_supervisor in [true, false] {
+        let mut sim = cluster(3);
+        let follower = crash_after_acknowledgement(&mut sim);
+        follower.zero(&follower.sectors_of(3, ".seg"));
+        for _ in 0..2 {
+            let options = Options { driver: Driver::Caller, ..Options::default() };
+            let engine = Arc::new(Engine::open_in(follower.vfs.clone(), options).unwrap().0);
+            drop(has_supervisor.then(|| Supervisor::new(&Group::open(&engine, GROUP.0).unwrap(), 2)));
+            Arc::into_inner(engine).unwrap().close().unwrap();
+        }
+        sim.boot(2, follower);
+        sim.run_until("a start", |sim| sim.members[&2].has_started);
+        sim.kill(1);
+        sim.check_service(0..4);
+
+        // The comparison is over, so not even a node that waits without limit after a crash waits for node 1.
+        let mut follower = Member::open(2, close(&mut sim, 2), sim.mode);
+        follower.supervisor = follower.supervisor.with_peer_wait(None);
+        sim.members.insert(2, follower);
+        sim.step(2);
+        assert!(sim.members[&2].has_started);
+    }
+}
+
+#[test]
+fn a_close_after_a_crash_causes_no_wait_for_an_absent_voter() {
+    let mut sim = cluster(3);
+    let [_, follower] = [1, 2].map(|id| sim.kill(id));
+    sim.boot(2, follower);
+    let follower = close(&mut sim, 2);
+    sim.boot(2, follower);
+    sim.step(2);
+    assert!(sim.members[&2].has_started);
+}
+
+#[test]
+fn a_cut_write_is_restored_from_a_leader_that_stalls_before_it_stores_it() {
+    for is_just_elected in [false, true] {
+        let mut sim = cluster(3);
+        if is_just_elected {
+            // Its last step was the one that let it start.
+            let leader = sim.kill(1);
+            sim.boot(1, leader);
+            [1, 2, 3].into_iter().for_each(|id| sim.step(id));
+            sim.members.get_mut(&1).unwrap().raw = None;
+            sim.step(1);
+            sim.raw(1).campaign().unwrap();
+            (0..8).for_each(|_| sim.exchange());
+            assert_eq!(sim.leader(), Some(1));
+            sim.step(3);
+        }
+        sim.muted.insert(3);
+        sim.raw(1).propose(Vec::new(), command(3)).unwrap();
+        let mut ready = sim.raw(1).ready();
+        ready.take_messages().into_iter().for_each(|message| sim.deliver(message));
+        let acknowledgement = sim.members.get_mut(&2).unwrap().handle_ready().unwrap();
+        let follower = tear(disk_of(&sim, 2).copy());
+        sim.boot(2, follower);
+        (0..10).for_each(|_| sim.step(2));
+
+        let leader = sim.members.get_mut(&1).unwrap();
+        leader.group.persist(&ready, &mut leader.state).unwrap();
+        sim.raw(1).advance(ready);
+        acknowledgement.into_iter().for_each(|message| sim.raw(1).step(message).unwrap());
+        sim.members.get_mut(&1).unwrap().handle_ready();
+        assert!(sim.members[&1].state.data.ends_with(&command(3)));
+        [1, 1, 2].into_iter().for_each(|id| sim.step(id));
+        assert!(sim.members[&2].has_started && !has_gone_on(&sim));
+        sim.kill(1);
+        sim.muted.clear();
         sim.check_service(0..4);
     }
 }

@@ -2,6 +2,7 @@
 
 use raft::eraftpb::ConfChangeType::{AddNode, RemoveNode};
 use raft::{GetEntriesContext, Storage, StorageError};
+use seawall::backup::{Backup, Purpose};
 use seawall::replica::Fault;
 use seawall::vfs::Vfs;
 use seawall::vfs::mem::MemVfs;
@@ -9,7 +10,7 @@ use seawall::{Driver, Engine, Error, Founding, Options, Vote, WriteBatch};
 use seawall_raft::{Action, Wait, found_in};
 use seawall_testkit::fixtures::durably;
 
-use super::{GROUP, MODES, Member, Mode, Remains, Sim, State, commands};
+use super::{GROUP, MODES, Member, Mode, Remains, SECTOR, Sim, State, commands};
 
 const NEW_CLUSTER: u64 = 2;
 const VOTERS: [u64; 3] = [5, 2, 3];
@@ -139,6 +140,37 @@ fn a_durable_state_machine_makes_up_for_a_lost_end_of_the_log() {
         engine.close().unwrap();
         source.zero(&source.sectors_of(2, ".seg"));
         new_cluster(mode, founder(&source, 5, 0)).check_service(0..4);
+    }
+}
+
+#[test]
+fn a_founder_that_is_restored_without_its_entries_does_not_start() {
+    let mode = Mode::StoredSnapshots;
+    for voters in [&[1][..], &[1, 2, 3]] {
+        let mut sim = Sim::new(mode, voters.len() as u64);
+        sim.write(0..3);
+        let source = sim.kill(1);
+        let found = || {
+            let vfs = MemVfs::new();
+            found_in(&Founding::of_vfs(source.vfs.copy(), NEW_CLUSTER).unwrap(), &vfs, 1, voters).unwrap();
+            Remains { vfs, state: State::default() }
+        };
+        let joiners = || voters[1..].iter().map(|&id| (id, Remains::empty(NEW_CLUSTER, id, false)));
+        let (damaged, vfs) = (found(), MemVfs::new());
+        // A restore leaves out entries whose frame is destroyed together with the segment's footer.
+        let (path, frame) = damaged.sectors_of(0, ".seg").remove(0);
+        let footer = damaged.vfs.image().read(&path).unwrap().len() - SECTOR;
+        damaged.zero(&[(path.clone(), frame), (path, footer as u64)]);
+        Backup::of_vfs(damaged.vfs).unwrap().write_in(&vfs, Purpose::Replacement, &|_, _| ()).unwrap();
+        let mut sim = Sim::of(mode, joiners());
+        let mut restored =
+            Member::open_with(1, Remains { vfs, state: State::default() }, mode, Some(NEW_CLUSTER));
+        restored.supervisor = restored.supervisor.with_seeds(voters.iter().copied());
+        sim.members.insert(1, restored);
+        sim.run(40);
+        let restored = &sim.members[&1];
+        assert!(!restored.has_started && restored.group.lost().is_empty(), "{voters:?}");
+        Sim::of(mode, joiners().chain([(1, found())])).check_service(0..3);
     }
 }
 

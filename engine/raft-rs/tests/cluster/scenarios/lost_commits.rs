@@ -1,19 +1,10 @@
 //! Node 2 has acknowledged command 3, and has lost it without a trace. Only node 1 knows that it is committed.
 
-use std::sync::Arc;
-
 use seawall_raft::Wait;
 
-use super::copies::{cluster, crash_after_acknowledgement, disk_of};
+use super::copies::{close, cluster, crash_after_acknowledgement};
 use super::founding::{founder, new_cluster};
 use super::{Member, Remains, Sim};
-
-fn close(sim: &mut Sim, id: u64) -> Remains {
-    let remains = disk_of(sim, id);
-    let engine = sim.members.remove(&id).unwrap().group.engine().clone();
-    Arc::into_inner(engine).unwrap().close().unwrap();
-    remains
-}
 
 fn without_command(remains: Remains) -> Remains {
     remains.zero(&remains.sectors_of(3, ".seg"));

@@ -17,7 +17,7 @@ impl Sim {
         // A `MemVfs` counts its entropy, so two starts of one image would otherwise draw the same.
         remains.vfs.create_root().unwrap();
         (0..8 * self.rounds).for_each(|_| drop(remains.vfs.entropy()));
-        let member = Member::open_with(id, remains, self.mode, true);
+        let member = Member::open_with(id, remains, self.mode, Some(1));
         member.group.bootstrap(&ConfState::from((voters.to_vec(), [])), b"").unwrap();
         self.members.insert(id, member);
     }
@@ -273,6 +273,27 @@ fn a_crash_loop_without_peers_neither_hides_an_old_copy_nor_accuses_a_current_on
         sim.run(2 * ROUNDS_PER_STEP);
         assert_eq!(sim.members[&3].group.engine().stale_groups().is_empty(), past == "current", "{past}");
     }
+}
+
+#[test]
+fn a_wiped_node_waits_for_the_entry_that_its_only_peer_has_sent_and_not_stored() {
+    let mut sim = Sim::of(Mode::StoredSnapshots, []);
+    (1..=2).for_each(|id| sim.launch(id, nothing(), &[1, 2]));
+    sim.write([0]);
+    sim.run(2 * ROUNDS_PER_STEP);
+    sim.raw(1).propose(Vec::new(), command(1)).unwrap();
+    let ready = sim.raw(1).ready();
+    sim.launch(2, nothing(), &[1, 2]);
+    // A step that is under way during the stall can still call the new store.
+    sim.step(2);
+    sim.step(1);
+    (0..10).for_each(|_| sim.step(2));
+    assert!(!sim.members[&2].has_started);
+
+    let leader = sim.members.get_mut(&1).unwrap();
+    leader.group.persist(&ready, &mut leader.state).unwrap();
+    sim.raw(1).advance(ready);
+    sim.check_service(0..2);
 }
 
 #[test]
