@@ -215,11 +215,17 @@ impl RawEngine {
     /// A node crashes, and a tool or a start that fails closes its store before a supervisor has called the peers. The next
     /// open finds a closed store, so only this record makes it ask them for a last write that was destroyed.
     pub(super) fn record_unconfirmed_crash(&self) -> Result<()> {
-        let may_have_peers = self.is_supervised() || !self.peer_files().stores.content.is_empty();
-        if may_have_peers && self.tail_doubt() > self.shared.audit_log.tail_doubt() {
+        if self.tail_doubt() > self.shared.audit_log.tail_doubt() && self.has_had_supervisor() {
             self.shared.audit_log.note(Event::new(Act::Cut, CRASH_UNCONFIRMED, 0..0))?;
         }
         Ok(())
+    }
+
+    /// Release 8781872 has left only the groups' history ids.
+    fn has_had_supervisor(&self) -> bool {
+        let has_history = |id| self.vitals(id, id).is_ok_and(|group| group.history.is_some());
+        let has_met_peers = !self.peer_files().stores.content.is_empty();
+        self.is_supervised() || has_met_peers || self.groups().into_iter().any(has_history)
     }
 
     pub(crate) fn record_possible_cut(&self) -> Result<()> {

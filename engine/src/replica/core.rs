@@ -47,7 +47,7 @@ use seawall_format::types::GroupId;
 
 use super::Fault;
 use super::configuration::Configuration;
-use super::extension::Notice;
+use super::extension::{Extension, Notice};
 use super::leaderships::Leadership;
 use super::summary::{Role, Summary};
 use contacts::Contact;
@@ -265,9 +265,12 @@ impl GroupCore {
         }
     }
 
-    /// Whether Raft may have sent entries that the store does not have yet. openraft sends only what it reads from the store.
-    pub(super) fn may_lead_raft_rs(&self, facts: &Facts) -> bool {
-        self.library == Library::RaftRs && self.may_lead_after.is_some_and(|term| term < facts.term)
+    /// Reports whether Raft may have sent entries that the store lacks. openraft sends only what it reads from the store.
+    pub(super) fn report_unstored_entries(&self, facts: &Facts, reply: &mut Extension) {
+        reply.may_lead =
+            self.library == Library::RaftRs && self.may_lead_after.is_some_and(|term| term < facts.term);
+        reply.has_unstored_entries =
+            reply.may_lead && self.raft.is_some_and(|raft| raft.has_unstored_entries);
     }
 
     /// If this node leads, the leader in the ids of its entries.
@@ -311,7 +314,8 @@ impl GroupCore {
             let mut trouble = self.trouble.take().unwrap_or_default();
             let step = self.next_in_trouble(&mut trouble, store, facts);
             self.trouble = Some(trouble);
-            step?
+            // The application must drop Raft after a fault, and may go on answering without further steps.
+            step.inspect_err(|_| self.may_lead_after = None)?
         };
         let has_verified = std::mem::take(&mut self.has_just_verified);
         let ends_state_machine = self.keeps_raft || !self.library.keeps_state_machine();

@@ -62,6 +62,9 @@ pub(crate) struct Extension {
     /// In a reply to a stopped node: the sender may be a raft-rs leader, which sends entries before it stores them.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub may_lead: bool,
+    /// In such a reply: its last step has seen entries that were not in the store.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_unstored_entries: bool,
 }
 
 /// Identifies an entry in any replica's log.

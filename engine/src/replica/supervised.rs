@@ -304,6 +304,7 @@ impl Supervised {
         self.store.save_peers(engine, Urgency::NextRound);
         self.store.update_stale_mark(engine);
         self.record_wait();
+        self.confirm_crashed_tail();
     }
 
     /// Reports Raft's state between two steps. Only a step reports that it has started.

@@ -14,7 +14,6 @@ use std::collections::BTreeSet;
 
 use super::lost_commit::lost_commit;
 use super::repair::Trouble;
-use super::unstored::FirstAnswers;
 use super::{Change, Facts, GroupCore, Remedy, Step, StoreCore};
 
 /// Why a group may not vote. If several reasons apply, it is the first of these.
@@ -61,7 +60,8 @@ pub(super) struct Attempt {
     pub(super) finished: BTreeSet<u64>,
     /// The peers whose entries have been compared with this log's, one by one.
     pub(super) compared: BTreeSet<u64>,
-    pub(super) first_answers: FirstAnswers,
+    /// A peer is not finished while its answers may hide entries.
+    pub(super) needs_complete_answers: bool,
     pub(super) highest_term: u64,
     /// The last index in the previous step.
     pub(super) last: u64,
@@ -80,9 +80,7 @@ impl GroupCore {
         if trouble.attempt.subject != Some((hold, generation)) {
             trouble.attempt = Attempt { subject: Some((hold, generation)), ..Attempt::default() };
         }
-        if hold == Hold::Stale || self.must_await_voters(store) {
-            trouble.note_first_answers();
-        }
+        trouble.attempt.needs_complete_answers = self.must_await_voters(store);
         // If the new term could not be stored, the proof is from an earlier step. A peer may have reported a lost commit since.
         if matches!(hold, Hold::Cut | Hold::Crash) && lost_commit(trouble, facts).is_some() {
             trouble.attempt.proof = None;

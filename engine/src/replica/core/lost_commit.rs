@@ -8,18 +8,24 @@ use self::Presence::{Absent, Present, Unknown};
 use super::Facts;
 use super::repair::Trouble;
 use super::review::Answer;
+use super::unstored::FirstAnswers;
 use crate::replica::extension::EntryId;
 use crate::replica::history::FIRST_ENTRY;
 use crate::replica::summary::{Role, Summary, term_in};
 
 /// What each peer has reported since Raft last ran.
 #[derive(Default)]
-pub(super) struct Reports(BTreeMap<u64, Report>);
+pub(super) struct Reports {
+    peers: BTreeMap<u64, Report>,
+    first_answers: FirstAnswers,
+}
 
 #[derive(Default)]
 struct Report {
     latest: Summary,
     is_of_this_step: bool,
+    /// The peer may have sent entries before this node stopped that the latest answer does not show.
+    may_hide_entries: bool,
     /// The answer with the highest commit index, which a restart may lower. It is not kept for a peer that may have
     /// forked, because such a peer may stop for good.
     highest_commit: Option<Summary>,
@@ -72,23 +78,26 @@ fn knows_voters(node: &Summary) -> bool {
 
 impl Reports {
     pub(super) fn begin_step(&mut self) {
-        self.0.values_mut().for_each(|report| report.is_of_this_step = false);
+        self.peers.values_mut().for_each(|report| report.is_of_this_step = false);
     }
 
     pub(super) fn add(&mut self, own: &Summary, answer: &Answer) {
+        self.first_answers.add(answer);
         if let Some(peer) = answer.admitted() {
-            self.add_admitted(peer, !own.may_take_log_of(peer));
-        } else if let Some(report) = self.0.get_mut(&answer.node).filter(|_| answer.yields()) {
+            let may_hide_entries = self.first_answers.may_hide_entries(answer);
+            self.add_admitted(peer, !own.may_take_log_of(peer)).may_hide_entries = may_hide_entries;
+        } else if let Some(report) = self.peers.get_mut(&answer.node).filter(|_| answer.yields()) {
             // Like an empty replacement, it has no copy and no vote.
             report.latest = Summary { node: answer.node, is_recovering: true, ..Summary::default() };
+            report.may_hide_entries = false;
         }
     }
 
-    fn add_admitted(&mut self, peer: &Summary, may_be_forked: bool) {
+    fn add_admitted(&mut self, peer: &Summary, may_be_forked: bool) -> &mut Report {
         if !may_be_forked && self.has_committed_without_this_node(peer) {
-            self.0.clear();
+            self.peers.clear();
         }
-        let report = self.0.entry(peer.node).or_default();
+        let report = self.peers.entry(peer.node).or_default();
         report.latest = peer.clone();
         report.is_of_this_step = true;
         let rank = |answer: &Summary| (answer.commit, knows_voters(answer));
@@ -96,6 +105,11 @@ impl Reports {
         {
             report.highest_commit = Some(peer.clone());
         }
+        report
+    }
+
+    pub(super) fn may_hide_entries(&self, node: u64) -> bool {
+        self.peers.get(&node).is_some_and(|report| report.may_hide_entries)
     }
 
     /// Whether the peer leads, has every reported commit, and has committed an entry that it appended after its previous answer.
@@ -103,6 +117,7 @@ impl Reports {
     fn has_committed_without_this_node(&self, peer: &Summary) -> bool {
         let leads = |answer: &Summary| answer.role == Role::Leader && answer.term == peer.term;
         leads(peer)
+            && !self.may_hide_entries(peer.node)
             && self
                 .latest_of(peer.node)
                 .is_some_and(|previous| leads(previous) && previous.last < peer.commit)
@@ -110,16 +125,16 @@ impl Reports {
     }
 
     fn latest_of(&self, node: u64) -> Option<&Summary> {
-        self.0.get(&node).map(|report| &report.latest)
+        self.peers.get(&node).map(|report| &report.latest)
     }
 
     fn latest(&self) -> impl Iterator<Item = &Summary> {
-        self.0.values().map(|report| &report.latest)
+        self.peers.values().map(|report| &report.latest)
     }
 
     /// The answers whose commit indexes count.
     fn commits(&self) -> impl Iterator<Item = &Summary> {
-        self.0.values().flat_map(|report| {
+        self.peers.values().flat_map(|report| {
             report.highest_commit.iter().chain(report.is_of_this_step.then_some(&report.latest))
         })
     }
@@ -285,6 +300,15 @@ mod tests {
         let later = member(3, Role::Leader, 11, (11, 1));
         assert!(!waits_after((9, 1), &[&[&lacking, &leader], &[&follower, &later]]));
         assert!(!waits_after((9, 1), &[&[&lacking, &leader], &[&later]]));
+    }
+
+    #[test]
+    fn a_raft_rs_leader_may_have_sent_its_next_commit_before_it_answered() {
+        let lacking = admitted(&member(2, Role::Stopped, 5, (9, 1)));
+        let leader = |last| Answer { steps: Some(1), ..admitted(&member(3, Role::Leader, last, (last, 1))) };
+        let steps = [vec![lacking, leader(9)], vec![leader(10)], vec![leader(11)]];
+        assert!(waits_after_answers((9, 1), &steps[..2]));
+        assert!(!waits_after_answers((9, 1), &steps));
     }
 
     #[test]

@@ -386,7 +386,7 @@ impl GroupCore {
         } else {
             peers.all(|peer| adoption(peer, facts, false).is_none() || trouble.has_adopted(peer.node))
         };
-        let may_be_more = trouble.peers().any(|peer| trouble.attempt.first_answers.may_hide_entries(peer));
+        let may_be_more = voters.iter().flatten().any(|node| trouble.reports.may_hide_entries(*node));
         has_all && !may_be_more && self.can_compare(trouble, store, facts, &voters)
     }
 }

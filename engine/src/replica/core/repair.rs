@@ -165,15 +165,9 @@ impl Trouble {
         self.adopted.contains(&peer)
     }
 
-    pub(super) fn note_first_answers(&mut self) {
-        let peers = self.answers.iter().filter(|answer| answer.is_admitted);
-        peers.for_each(|answer| self.attempt.first_answers.add(answer));
-    }
-
     /// Notes that there is nothing more to take from a peer, unless a later answer may show more of its log.
     pub(super) fn finish(&mut self, node: u64) {
-        let first_answers = &self.attempt.first_answers;
-        if !self.peers().any(|peer| peer.node == node && first_answers.may_hide_entries(peer)) {
+        if !(self.attempt.needs_complete_answers && self.reports.may_hide_entries(node)) {
             self.attempt.finished.insert(node);
         }
     }

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::review::Answer;
+use crate::replica::summary::Role;
 
 /// The first answer of each peer, if it may have been a leader then.
 #[derive(Default)]
@@ -15,28 +16,41 @@ pub(super) struct FirstAnswers(BTreeMap<u64, Option<Progress>>);
 #[derive(Clone, Copy)]
 struct Progress {
     steps: u64,
+    /// As of its last step. An application may keep a `Ready` that the store has refused, and go on stepping.
+    has_unstored_entries: bool,
     last: u64,
     commit: u64,
 }
 
+/// Only raft-rs peers report their steps. Earlier releases report a leadership only in their role.
 fn progress_of_leader(answer: &Answer) -> Option<Progress> {
-    let peer = answer.admitted().filter(|peer| peer.extension.as_ref().is_some_and(|it| it.may_lead))?;
-    Some(Progress { steps: answer.steps?, last: peer.last, commit: peer.commit })
+    let peer = answer.admitted()?;
+    let extension = peer.extension.as_deref();
+    let may_lead = peer.role == Role::Leader || extension.is_some_and(|it| it.may_lead);
+    may_lead.then_some(Progress {
+        steps: answer.steps?,
+        has_unstored_entries: extension.is_some_and(|it| it.has_unstored_entries),
+        last: peer.last,
+        commit: peer.commit,
+    })
 }
 
 impl FirstAnswers {
     pub(super) fn add(&mut self, answer: &Answer) {
-        self.0.entry(answer.node).or_insert_with(|| progress_of_leader(answer));
+        if answer.admitted().is_some() {
+            self.0.entry(answer.node).or_insert_with(|| progress_of_leader(answer));
+        }
     }
 
     /// Whether the peer may have sent entries before its first answer that this answer does not show.
     pub(super) fn may_hide_entries(&self, answer: &Answer) -> bool {
         let first = self.0.get(&answer.node).copied().flatten();
         first.zip(progress_of_leader(answer)).is_some_and(|(first, now)| {
-            // The next step may report a state from before the stall. A lower count shows a restart.
-            let has_stepped = !(first.steps..first.steps.saturating_add(2)).contains(&now.steps);
+            let has_restarted = now.steps < first.steps;
+            // The next step may report a state from before the stall.
+            let has_stored_all = now.steps >= first.steps.saturating_add(2) && !now.has_unstored_entries;
             let has_committed_later_entry = now.commit > first.last;
-            !has_stepped && !has_committed_later_entry
+            !(has_restarted || has_stored_all || has_committed_later_entry)
         })
     }
 }
@@ -53,12 +67,23 @@ mod tests {
         Answer { node: 2, summary, is_admitted: true, steps: Some(steps) }
     }
 
+    fn changed(mut answer: Answer, change: impl FnOnce(&mut Summary)) -> Answer {
+        change(answer.summary.as_mut().unwrap());
+        answer
+    }
+
+    fn keep_ready(peer: &mut Summary) {
+        peer.extension.as_mut().unwrap().has_unstored_entries = true;
+    }
+
     #[test]
     fn an_answer_is_complete_once_the_leader_has_gone_on() {
         let cases = [
             ("nothing has happened", answer(true, 5, 9, 10), true),
             ("one step", answer(true, 6, 10, 10), true),
             ("a part of the write", answer(true, 5, 10, 11), true),
+            ("two steps with a refused write", changed(answer(true, 7, 10, 10), keep_ready), true),
+            ("an earlier release", changed(answer(false, 6, 10, 10), |peer| peer.role = Role::Leader), true),
             ("two steps", answer(true, 7, 10, 10), false),
             ("a later commit", answer(true, 5, 11, 11), false),
             ("a restart", answer(true, 1, 9, 10), false),

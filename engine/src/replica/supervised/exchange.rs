@@ -315,7 +315,9 @@ impl Supervised {
             extension.possession = possession;
             extension.is_barred |= admission == Admission::Undecided;
             extension.yields = testimony.yields();
-            extension.may_lead = peer.role == Role::Stopped && lock(&self.state).core.may_lead_raft_rs(facts);
+            if peer.role == Role::Stopped {
+                lock(&self.state).core.report_unstored_entries(facts, extension);
+            }
             if let Some(request) = peer.greeting().filter(|_| is_checked) {
                 self.answer_greeting(request, extension);
             }

@@ -131,6 +131,16 @@ impl Supervised {
         }
     }
 
+    /// Ends the doubt after a crash for an application that starts Raft without waiting for a step. May touch the disk.
+    pub(super) fn confirm_crashed_tail(&self) {
+        let engine = &self.replica.engine;
+        let _excludes_waits = lock(&self.store.has_recorded_going_on);
+        let is_due = engine.tail_doubt() == TailDoubt::Crash && lock(&self.store.core).has_confirmed_all();
+        if is_due && let Err(error) = engine.confirm_tail() {
+            tracing::warn!(%error, "the end of the comparison with the peers will be recorded later");
+        }
+    }
+
     /// Whether the group's entries and its snapshot are durable.
     pub fn is_log_durable(&self) -> bool {
         self.replica.engine.is_log_durable(self.replica.log)

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use raft::eraftpb::ConfChangeType;
 use seawall::replica::Fault;
 use seawall::{Driver, Engine, Options, Store, Vote, WriteBatch};
 use seawall_raft::{Action, Group, Running, Supervisor, Wait, Writer};
@@ -102,10 +103,13 @@ fn a_zeroed_last_write_is_restored_from_a_running_leader() {
 
 #[test]
 fn a_close_before_the_first_calls_does_not_end_the_comparison_after_a_crash() {
-    for has_supervisor in [true, false] {
+    for (has_supervisor, has_peer_file) in [(true, true), (false, true), (false, false)] {
         let mut sim = cluster(3);
         let follower = crash_after_acknowledgement(&mut sim);
         follower.zero(&follower.sectors_of(3, ".seg"));
+        if !has_peer_file {
+            seawall::vfs::Vfs::remove(&follower.vfs, "PEERS").unwrap();
+        }
         for _ in 0..2 {
             let options = Options { driver: Driver::Caller, ..Options::default() };
             let engine = Arc::new(Engine::open_in(follower.vfs.clone(), options).unwrap().0);
@@ -138,6 +142,35 @@ fn a_close_after_a_crash_causes_no_wait_for_an_absent_voter() {
 }
 
 #[test]
+fn an_unlimited_wait_needs_no_step_of_a_peer_that_has_stopped_as_removed() {
+    let mut sim = cluster(3);
+    sim.muted.insert(3);
+    sim.run(4 * ROUNDS_PER_STEP);
+    sim.change(ConfChangeType::RemoveNode, 3);
+    sim.run_until("the removal", |sim| sim.members[&3].fault.is_some());
+    // Its process goes on answering.
+    sim.members.get_mut(&3).unwrap().fault = None;
+    let mut follower = Member::open(2, sim.kill(2), sim.mode);
+    follower.supervisor = follower.supervisor.with_seeds(1..=3).with_peer_wait(None);
+    sim.members.insert(2, follower);
+    for _ in 0..10 {
+        [2, 1].into_iter().for_each(|id| sim.step(id));
+    }
+    assert!(sim.members[&2].has_started, "{:?}", sim.members[&2].wait);
+}
+
+#[test]
+fn a_start_without_a_step_does_not_leave_a_crash_on_record() {
+    let mut sim = cluster(3);
+    let follower = sim.kill(2);
+    sim.boot(2, follower);
+    sim.members.get_mut(&2).unwrap().start(2).unwrap();
+    sim.run(3 * ROUNDS_PER_STEP);
+    let events = Store::evidence_in(&close(&mut sim, 2).vfs).unwrap().events;
+    assert!(!events.iter().any(|noted| noted.event.text.contains("since a crash")), "{events:?}");
+}
+
+#[test]
 fn a_cut_write_is_restored_from_a_leader_that_stalls_before_it_stores_it() {
     for is_just_elected in [false, true] {
         let mut sim = cluster(3);
@@ -161,6 +194,10 @@ fn a_cut_write_is_restored_from_a_leader_that_stalls_before_it_stores_it() {
         let follower = tear(disk_of(&sim, 2).copy());
         sim.boot(2, follower);
         (0..10).for_each(|_| sim.step(2));
+        if !is_just_elected {
+            // The store has refused the `Ready`, and the application keeps it for another attempt.
+            [1, 1, 1, 2].into_iter().for_each(|id| sim.step(id));
+        }
 
         let leader = sim.members.get_mut(&1).unwrap();
         leader.group.persist(&ready, &mut leader.state).unwrap();

@@ -297,6 +297,22 @@ fn a_wiped_node_waits_for_the_entry_that_its_only_peer_has_sent_and_not_stored()
 }
 
 #[test]
+fn a_removed_node_that_answers_without_stepping_does_not_delay_a_wiped_one() {
+    let mut sim = Sim::launched(Mode::StoredSnapshots);
+    sim.muted.insert(3);
+    sim.run(4 * ROUNDS_PER_STEP);
+    sim.change(ConfChangeType::RemoveNode, 3);
+    sim.launch(2, nothing(), ALL);
+    // In its last steps, node 3 has no leader, and calls the new store.
+    [2, 3].into_iter().for_each(|id| sim.step(id));
+    assert!(sim.members[&3].fault.is_none());
+    for _ in 0..20 {
+        [2, 1].into_iter().for_each(|id| sim.step(id));
+    }
+    assert!(sim.members[&2].has_started, "{:?}", sim.members[&2].wait);
+}
+
+#[test]
 fn a_wiped_node_catches_up_in_a_group_that_has_shrunk_to_two_voters() {
     let mut sim = Sim::launched(Mode::StoredSnapshots);
     sim.kill(3);
