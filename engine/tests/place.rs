@@ -197,7 +197,10 @@ fn as_nobody(test: &str, prepare: impl FnOnce(&Path)) {
     prepare(home.path());
     // Run a copy, because that user may not have access to the test binary's path.
     let program = home.path().join("test");
-    fs::copy(std::env::current_exe().unwrap(), &program).unwrap();
+    // If this process wrote it, a child that another test has just forked would keep it open, and the exec would fail with ETXTBSY.
+    assert!(
+        Command::new("cp").arg(std::env::current_exe().unwrap()).arg(&program).status().unwrap().success()
+    );
     let mut command = Command::new(&program);
     command.args(["--exact", test, "--nocapture"]).env(NOBODY, home.path()).uid(65_534).gid(65_534);
     let output = command.current_dir("/").output().unwrap();

@@ -6,7 +6,7 @@ use std::process::Command;
 use crashcheck::program::file;
 use serde_json::Value;
 
-use super::fixture::{RECORDERS, me, play, symptoms, traces_of};
+use super::fixture::{RECORDERS, copy_program, me, play, symptoms, traces_of};
 use crate::common::{Fixture, ROLE, finish, signal, until};
 
 pub(crate) fn directory_can_stall_again_at_once() {
@@ -19,7 +19,7 @@ pub(crate) fn directory_can_stall_again_at_once() {
 /// Many threads make calls at once, while their stacks are captured.
 pub(crate) fn program_may_be_inside_the_directory() {
     let fixture = Fixture::new();
-    fs::copy(me(), fixture.path("data/roles")).unwrap();
+    copy_program(me(), fixture.path("data/roles"));
     let record = ["record", "--dir", "data", "-o", "run.trace", "--", "data/roles", "many-at-once", "data"];
     finish(&mut fixture.wrapped(&["timeout", "-s", "KILL", "60"], &record)).ends(0);
 }

@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 
 use serde_json::{Value, json};
 
+use super::fixture::copy_program;
 use crate::common::{CRASHCHECK, Fixture, Ran, finish, of_processes, signal, until};
 
 /// A cluster of the nodes `data` and `other`, with this process as its harness.
@@ -261,7 +262,7 @@ pub(crate) fn ordinary_user_keeps_ids_and_modes() {
     }
     let fixture = Fixture::new();
     fixture.open_to_all();
-    fs::copy(CRASHCHECK, fixture.path("crashcheck")).unwrap();
+    copy_program(CRASHCHECK, fixture.path("crashcheck"));
     let boot =
         |script| format!("./crashcheck node power-on data -- sh -ec '{script}'; ./crashcheck node wait");
     let script = format!(

@@ -11,7 +11,7 @@ use crashcheck::program::tracer;
 use nix::libc;
 use seccompiler::SeccompAction;
 
-use super::fixture::me;
+use super::fixture::{copy_program, me};
 use crate::common::{CRASHCHECK, Fixture, ROLE, Ran, finish};
 
 const CAPABILITIES: &str = "--bounding-set=-all,+chown,+dac_override,+fowner,+fsetid,+kill,+setgid,+setuid,+setpcap,\
@@ -51,7 +51,7 @@ pub(crate) fn enter() -> io::Result<()> {
 pub(super) fn check(script: &str) -> Ran {
     let fixture = Fixture::new();
     let copy = fixture.path("crashcheck");
-    fs::hard_link(CRASHCHECK, &copy).or_else(|_| fs::copy(CRASHCHECK, &copy).map(drop)).unwrap();
+    fs::hard_link(CRASHCHECK, &copy).unwrap_or_else(|_| copy_program(CRASHCHECK, &copy));
     let mut command = Command::new("unshare");
     command
         .args(["-m", "sh", "-ec", &format!("{PRELUDE}chmod 777 .; set -x\n{script}")])

@@ -4,6 +4,7 @@ use std::env;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use crashcheck::program::file;
 use crashcheck::program::recording::Recording;
@@ -60,7 +61,7 @@ impl Fixture {
     /// the user `nobody`.
     pub(crate) fn open_to_all(&self) -> &Path {
         fs::set_permissions(self.home.path(), fs::Permissions::from_mode(0o755)).unwrap();
-        fs::copy(me(), self.path("roles")).unwrap();
+        copy_program(me(), self.path("roles"));
         chown(self.data(), Some(65534), Some(65534)).unwrap();
         self.home.path()
     }
@@ -149,6 +150,12 @@ pub(crate) fn recorded(files: &str, contents: &str, script: &str) -> Fixture {
     let fixture = Fixture::holding(files, contents);
     fixture.record_shell(&[], script).ends(0);
     fixture
+}
+
+/// Copies in another process. A child that another test has just forked would keep this one's file open, and an exec of the copy
+/// would fail with ETXTBSY.
+pub(crate) fn copy_program(from: impl AsRef<Path>, to: impl AsRef<Path>) {
+    assert!(Command::new("cp").arg(from.as_ref()).arg(to.as_ref()).status().unwrap().success());
 }
 
 /// This program's path.

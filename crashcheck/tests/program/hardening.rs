@@ -13,7 +13,7 @@ use crashcheck_core::profile::{Profile, Unit};
 use crashcheck_core::sound;
 use crashcheck_core::trace::{Ino, Op};
 
-use super::fixture::{add, me};
+use super::fixture::{add, copy_program, me};
 use crate::common::{Fixture, IS_CONFINED, finish, signal, until};
 
 /// States are never mounted over a directory that the run needs, and no directory is created for them.
@@ -38,7 +38,7 @@ pub(crate) fn working_directory_is_not_interpreted() {
     let fixture = Fixture::new();
     let home = fixture.path("here;touch made;");
     fs::create_dir_all(home.join("data")).unwrap();
-    fs::copy(me(), home.join("roles")).unwrap();
+    copy_program(me(), home.join("roles"));
     let run = |arguments: &[&str]| finish(fixture.command(arguments).current_dir(&home));
     run(&["record", "--dir", "data", "-o", "run.trace", "--", "./roles", "publish-synced", "data"]).ends(0);
     run(&["explore", "run.trace", "--check", "./roles check-publish data && true"]).ends(0);

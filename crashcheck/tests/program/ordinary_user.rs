@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::chown;
 use std::process::{Command, Stdio};
 
+use super::fixture::copy_program;
 use crate::common::{CRASHCHECK, Fixture, Ran, finish};
 
 /// An ID that differs from the one that unmapped users appear as.
@@ -21,7 +22,7 @@ fn home() -> Option<Fixture> {
     let fixture = Fixture::new();
     fs::create_dir(fixture.path("dev")).unwrap();
     let copy = fixture.path("crashcheck");
-    fs::hard_link(CRASHCHECK, &copy).or_else(|_| fs::copy(CRASHCHECK, &copy).map(drop)).unwrap();
+    fs::hard_link(CRASHCHECK, &copy).unwrap_or_else(|_| copy_program(CRASHCHECK, &copy));
     for name in ["", "data"] {
         chown(fixture.path(name), Some(ID), Some(ID)).unwrap();
     }

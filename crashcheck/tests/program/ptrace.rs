@@ -13,7 +13,7 @@ use crashcheck_core::trace::{Op, Step};
 use nix::libc;
 use seccompiler::SeccompAction;
 
-use super::fixture::{RECORDERS, me, traces_of};
+use super::fixture::{RECORDERS, copy_program, me, traces_of};
 use crate::common::{CRASHCHECK, Fixture, ROLE, finish, signal, until};
 
 const PTRACE: [&str; 2] = ["--by", "ptrace"];
@@ -107,7 +107,7 @@ pub(crate) fn needs_no_privileges() {
     let fixture = Fixture::new();
     let home = fixture.open_to_all();
     chown(home, Some(65534), Some(65534)).unwrap();
-    fs::copy(CRASHCHECK, home.join("crashcheck")).unwrap();
+    copy_program(CRASHCHECK, home.join("crashcheck"));
     let mut command = Command::new(home.join("crashcheck"));
     command.args(["record", "--json", "--dir", "data", "-o", "run.trace"]).args(PTRACE);
     command.args(["--", "./roles", "publish", "data"]).current_dir(home).env(ROLE, "1");
@@ -166,7 +166,7 @@ pub(crate) fn no_stacks_omits_call_sites() {
 pub(crate) fn changed_executable_gives_no_symbols() {
     let fixture = Fixture::new();
     let roles = fixture.path("roles");
-    fs::copy(me(), &roles).unwrap();
+    copy_program(me(), &roles);
     fixture.record_command(&[], &["./roles", "publish", "data"]).ends(0);
     fixture.shows(&["publish (roles.rs:"]);
     let mut bytes = fs::read(&roles).unwrap();
