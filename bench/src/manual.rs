@@ -11,7 +11,7 @@ use seawall_bench::results::{self, Case, P99, THROUGHPUT};
 use crate::engines::{EARLIER, RAW};
 use crate::plots;
 use crate::targets::rows::{self, DEFAULT_PARTS, Part};
-use crate::targets::{FILE, summary, tables};
+use crate::targets::{FILE, many_groups, summary, tables};
 
 const PAGES: [&str; 2] = ["docs/benchmarks.md", "README.md"];
 /// The file, the figure and the caption of each chart.
@@ -95,13 +95,18 @@ fn fill(page: &str, run: &[Case]) -> anyhow::Result<String> {
 fn block(name: &str, run: &[Case]) -> anyhow::Result<String> {
     let appends = select(run, &DEFAULT_PARTS, &[EARLIER]);
     let catch_ups = select(run, &[Part::CatchUp], &[EARLIER]);
+    let disk = select(run, &[Part::Disk], &[EARLIER]);
+    let groups = select(run, &[Part::Groups], &[EARLIER]);
     Ok(match name {
+        "against-raw" => summary::against_raw(&disk),
         "headline" => summary::headline(&compared(run)),
         "furthest-behind" => summary::furthest_behind(&compared(run)),
         "behind" => summary::behind(&compared(run)),
-        "conditions" => tables::conditions(&[appends, catch_ups].concat()),
-        "workloads" => tables::workloads(&appends),
+        "conditions" => tables::conditions(&[appends, disk, groups, catch_ups].concat()),
+        "workloads" => tables::workloads(&[appends, disk].concat()),
         "tables" => tables::by_volume(&appends),
+        "disk" => tables::by_volume_with(&disk, "Next to the disk on "),
+        "groups" => many_groups::table(&groups),
         "catch-up" => tables::by_volume_with(&catch_ups, "Catching up on "),
         _ => anyhow::bail!("there is no block {name}"),
     })

@@ -133,6 +133,8 @@ impl Row {
     }
 }
 
+/// The row whose writes have a fixed rate.
+pub(crate) const PACED: &str = "paced";
 /// The baseline of an import.
 pub(crate) const COPY: &str = "copy";
 /// The modes of `seawall-bench-cluster --groups`.
@@ -229,7 +231,7 @@ fn against_disk() -> Vec<Row> {
     rows.push(Row {
         seconds: 3.0,
         rounds: OTHER_ROUNDS,
-        ..life("paced", 1000, None, &["seawall", "raft-engine", RAW])
+        ..life(PACED, 1000, None, &["seawall", "raft-engine", RAW])
     });
     rows
 }

@@ -5,7 +5,9 @@ use seawall_bench::stats::Estimate;
 use seawall_bench::table::{TEXT, render};
 use serde_json::json;
 
+use super::rows::PACED;
 use super::tables::{heading, volumes};
+use crate::engines::RAW;
 use crate::plots::BarGroup;
 
 /// The headline rows, each with the peer whose configurations it is compared with.
@@ -91,6 +93,22 @@ pub(crate) fn headline(cases: &[Case]) -> String {
     render(&columns, QUOTED.into_iter().filter_map(row))
 }
 
+/// A table of seawall's throughput as a ratio to the raw baseline, for the rows that are not paced.
+pub(crate) fn against_raw(cases: &[Case]) -> String {
+    let mut titles: Vec<_> = cases.iter().filter(|case| case.name != PACED).map(|case| &case.title).collect();
+    titles.dedup();
+    let row = |title: &String| {
+        let ratio = |case: &Case| {
+            let (_, ratio) = *ranked(case, THROUGHPUT, RAW).first()?;
+            Some(format!("{:.2}", ratio.median))
+        };
+        let ratios: Option<Vec<_>> = cases.iter().filter(|case| case.title == *title).map(ratio).collect();
+        json!([title, ratios.map(|ratios| ratios.join(", "))])
+    };
+    let throughput = format!("Throughput ({})", Vec::from_iter(volumes(cases)).join(", "));
+    render(&[("Workload", "0", TEXT), (&throughput, "1", 2)], titles.into_iter().map(row))
+}
+
 /// The throughput of seawall and of the peer's best configuration, for the README's chart.
 pub(crate) fn charted(cases: &[Case], volume: &str) -> Vec<BarGroup> {
     let group = |(name, peer): (&str, &str)| {
@@ -128,6 +146,18 @@ mod tests {
         assert!(headline(&[case("batch", "xfs", P99, &engines)]).contains("tuned | - | 3.00 |"));
         let groups = charted(&[case("1-writer", "xfs", THROUGHPUT, &engines)], "xfs");
         assert_eq!(groups[0].bars, [("seawall".into(), 6.0), ("raft-engine-tuned".into(), 4.0)]);
+    }
+
+    #[test]
+    fn the_raw_baseline_is_quoted_for_each_volume_unless_the_writes_are_paced() {
+        let load = |volume, raw: &[f64]| {
+            let engines =
+                [("seawall", &[6.0][..]), ("raft-engine-uncompressed", &[24.0]), ("raw-growing", raw)];
+            case("load-4k", volume, THROUGHPUT, &engines)
+        };
+        let paced = case(PACED, "xfs", THROUGHPUT, &[("seawall", &[1.0]), (RAW, &[1.0])]);
+        let table = against_raw(&[load("ext4", &[4.0]), load("xfs", &[12.0]), paced]);
+        assert!(table.ends_with("---:|\n| load-4k | 1.50, 0.50 |"), "{table}");
     }
 
     #[test]
