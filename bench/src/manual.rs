@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use seawall_bench::results::{self, Case, P99, THROUGHPUT};
 
-use crate::engines::{EARLIER, RAW};
+use crate::engines::{EARLIER, GROWING, RAW};
 use crate::plots;
 use crate::targets::rows::{self, DEFAULT_PARTS, Part};
 use crate::targets::{FILE, many_groups, summary, tables};
@@ -97,11 +97,12 @@ fn block(name: &str, run: &[Case]) -> anyhow::Result<String> {
     let catch_ups = select(run, &[Part::CatchUp], &[EARLIER]);
     let disk = select(run, &[Part::Disk], &[EARLIER]);
     let groups = select(run, &[Part::Groups], &[EARLIER]);
+    let with_peers = [compared(run), select(run, &[Part::Disk], &[EARLIER, RAW, GROWING])].concat();
     Ok(match name {
         "against-raw" => summary::against_raw(&disk),
         "headline" => summary::headline(&compared(run)),
-        "furthest-behind" => summary::furthest_behind(&compared(run)),
-        "behind" => summary::behind(&compared(run)),
+        "furthest-behind" => summary::furthest_behind(&with_peers),
+        "behind" => summary::behind(&with_peers),
         "conditions" => tables::conditions(&[appends, disk, groups, catch_ups].concat()),
         "workloads" => tables::workloads(&[appends, disk].concat()),
         "tables" => tables::by_volume(&appends),
@@ -115,6 +116,7 @@ fn block(name: &str, run: &[Case]) -> anyhow::Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::targets::tests::case;
 
     #[test]
     fn the_pages_match_the_stored_results() {
@@ -123,6 +125,14 @@ mod tests {
             assert!(text.contains(BEGIN) || !PAGES.contains(&file), "{file} has no generated block");
             assert!(text == expected, "{file} is out of date: run `seawall-bench manual`");
         }
+    }
+
+    #[test]
+    fn a_bulk_load_counts_as_behind_a_peer_and_not_behind_the_baseline() {
+        let engines = [("seawall", &[1.0][..]), (GROWING, &[4.0]), ("raft-engine-uncompressed", &[2.0])];
+        let run = [case("load-64k", "xfs", THROUGHPUT, &engines)];
+        let sentence = block("furthest-behind", &run).unwrap();
+        assert!(sentence.contains("0.50 times the throughput of raft-engine-uncompressed"), "{sentence}");
     }
 
     #[test]
