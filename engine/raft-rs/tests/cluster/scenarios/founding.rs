@@ -156,11 +156,12 @@ fn a_founder_that_is_restored_without_its_entries_does_not_start() {
             Remains { vfs, state: State::default() }
         };
         let joiners = || voters[1..].iter().map(|&id| (id, Remains::empty(NEW_CLUSTER, id, false)));
-        let (damaged, vfs) = (found(), MemVfs::new());
+        let damaged = found();
         // A restore leaves out entries whose frame is destroyed together with the segment's footer.
         let (path, frame) = damaged.sectors_of(0, ".seg").remove(0);
         let footer = damaged.vfs.image().read(&path).unwrap().len() - SECTOR;
         damaged.zero(&[(path.clone(), frame), (path, footer as u64)]);
+        let vfs = MemVfs::new();
         Backup::of_vfs(damaged.vfs).unwrap().write_in(&vfs, Purpose::Replacement, &|_, _| ()).unwrap();
         let mut sim = Sim::of(mode, joiners());
         let mut restored =
