@@ -134,6 +134,16 @@ fn the_copy_of_a_supervised_store_compares_its_log_as_after_a_crash() {
 }
 
 #[test]
+fn a_copy_that_was_closed_counts_as_crashed_too() {
+    let (dir, [_, current, _]) = begin();
+    let copy = dir.path().join("copy");
+    Engine::create(&copy, &CreateOptions::new(1, 2)).unwrap();
+    seawall::replica::supervised::inherit(&current, &copy).unwrap();
+    let events = seawall::Store::evidence(&copy).unwrap().events;
+    assert!(events.iter().any(|noted| noted.event.text.contains("since a crash")), "{events:?}");
+}
+
+#[test]
 fn a_copy_for_a_release_without_records_is_made_only_of_a_current_store() {
     let (dir, [peer, current, image]) = begin();
     assert_eq!(run([&peer, &image]), [GroupId(1)]);
