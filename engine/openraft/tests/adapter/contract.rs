@@ -96,7 +96,7 @@ fn watched() -> (IOFlushed<Types>, tokio::task::JoinHandle<io::Result<()>>) {
 }
 
 /// Whether a call syncs appended frames. The driver's thread syncs other files when it likes.
-fn syncs_frames(call: &Call) -> bool {
+pub(crate) fn syncs_frames(call: &Call) -> bool {
     matches!(call.kind, CallKind::SyncData | CallKind::SyncAll) && call.path.ends_with(".seg")
 }
 

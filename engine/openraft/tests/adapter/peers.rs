@@ -1,5 +1,6 @@
 //! What arrives from a peer: entries under every pair of codecs, and nothing from another cluster or group.
 
+mod deferred;
 mod overlap;
 
 use std::io::{self, ErrorKind};
