@@ -32,11 +32,12 @@ pub(super) struct Budget {
 }
 
 impl Budget {
-    /// A small frame is written twice. A batch may read the entry at its index or the identity file, and may seal a segment.
-    pub(super) fn batch(payload: u64) -> Self {
+    /// A small frame is written twice. A batch may read the identity file, and may seal a segment. If entries are already
+    /// stored at its indexes, it reads those `stored_bytes` once, to find out whether they are the same.
+    pub(super) fn batch(payload: u64, stored_bytes: u64) -> Self {
         Self {
             check: "cost of a batch",
-            read: (8 << 10) + Self::seal().read,
+            read: stored_bytes + (8 << 10) + Self::seal().read,
             written: 2 * payload + OVERHEAD,
         }
     }

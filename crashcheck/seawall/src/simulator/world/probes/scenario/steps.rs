@@ -67,6 +67,17 @@ impl Running<'_> {
         self.submit_built(acts, write_batch(acts))
     }
 
+    fn budget_of(&self, acts: &[Act]) -> Budget {
+        let (mut payload, mut stored_bytes) = (0, 0);
+        for act in acts {
+            let What::Append(entry) = &act.what else { continue };
+            let stored = self.state().groups.get(&act.group).and_then(|it| it.entries.get(&entry.id.index));
+            payload += entry.data.len() as u64;
+            stored_bytes += stored.map_or(0, |stored| stored.data.len() as u64);
+        }
+        Budget::batch(payload, stored_bytes)
+    }
+
     /// Writes the batch of these operations, and applies them to the model if they must be accepted.
     pub(super) fn submit_built(&mut self, acts: &[Act], batch: WriteBatch) -> Judged {
         let engine = self.engine;
@@ -76,8 +87,7 @@ impl Running<'_> {
         let is_blocked = acts
             .iter()
             .any(|act| matches!(act.what, What::Append(_) | What::Vote(_)) && damage.blocks(act.group));
-        let size = |act: &Act| if let What::Append(entry) = &act.what { entry.data.len() as u64 } else { 0 };
-        let budget = Budget::batch(acts.iter().map(size).sum());
+        let budget = self.budget_of(acts);
         match (self.metered(budget, || engine.write(batch).map(|ticket| ticket.wait()))?, verdict) {
             (Ok(Outcome::Durable), Ok(())) if !is_blocked => self.acknowledge(acts),
             (Err(Error::Blocked { .. }), _) if is_blocked => Ok(()),
