@@ -115,6 +115,24 @@ fn stores_are_recorded_before_a_write_or_truncation_of_their_page() {
 }
 
 #[test]
+fn stores_are_recorded_before_a_move_or_link_across_the_border() {
+    require!("python3");
+    for call in [
+        "os.link('staging/new', 'data/new')",
+        "os.rename('staging/new', 'data/f')",
+        "os.rename('data/conf', 'staging/conf')",
+        "os.rename('data/f', 'staging/f')",
+    ] {
+        let program = format!("open('staging/new', 'w').close(); m = mapped(f); m[0] = 83; {call}");
+        for by in [FUSE, PTRACE] {
+            let steps = steps(by, &program);
+            let is_store = |op: &Op| matches!(op, Op::Write { data, .. } if data[0] == b'S');
+            assert!(steps.len() > 1 && is_store(&steps[0]), "{by:?} {call}: {steps:?}");
+        }
+    }
+}
+
+#[test]
 fn syncfs_on_the_parent_covers_the_directory() {
     require!("python3");
     let program = "import ctypes; os.pwrite(f, b'P', 0); ctypes.CDLL(None).syncfs(os.open('.', os.O_RDONLY))";

@@ -46,6 +46,8 @@ impl Calls {
                 None
             }
             libc::SYS_renameat2 | libc::SYS_linkat => {
+                // A call that crosses the border sends no request to the mount, so nothing else would record the stores before it.
+                writeback.force();
                 let call = if thread.call == libc::SYS_linkat { "link" } else { "rename" };
                 Some(Change::across_mounts(call, move |calls, writer, who| {
                     _ = calls.refused(writer, who, thread)
