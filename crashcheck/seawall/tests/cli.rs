@@ -34,6 +34,12 @@ fn usage_errors_exit_with_2_and_a_hint() {
 }
 
 #[test]
+fn the_stall_row_prints_no_panic_of_its_harness() {
+    let output = check(&["scoreboard", "--row", "stall"], 0);
+    assert_eq!(String::from_utf8_lossy(&output.stderr), "");
+}
+
+#[test]
 fn the_search_without_hints_catches_a_missing_sync() {
     assert_eq!(summary(&["mutants", "--no-hints", "--row", "AckWithoutSync", "--json"], 0)["killed"], 1);
 }

@@ -74,6 +74,8 @@ pub fn stall(nth: u64, answer: Answer) -> Option<Vec<Violation>> {
         tell.send(false).expect("the receiver is alive");
     });
     if !heard.recv().expect("the writer signals before it exits") {
+        // The calls of the close would otherwise count towards `nth`.
+        app.disarm();
         return None;
     }
     assert!(nth + 1 < CALLS, "CALLS is large enough to cover every call");

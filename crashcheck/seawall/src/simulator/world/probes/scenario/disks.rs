@@ -10,7 +10,7 @@ use crashcheck_core::disk::{Call, CallKind, Disk, Fault};
 use super::cost::Cost;
 use super::overlap::{self, Pause};
 
-/// The length of every segment. It has room for the state of about thirty groups.
+/// The length of every segment until it is closed or rewritten. It has room for the state of about thirty groups.
 pub(super) const SEGMENT_BYTES: u64 = 64 << 10;
 
 /// One directory, or the two of a mirror.
@@ -37,7 +37,8 @@ impl Disks {
         let dirs = dirs.to_vec();
         // A file that was deleted has no path, and counts for the first directory.
         let member = move |call: &Call| dirs.iter().position(|dir| call.path.starts_with(dir)).unwrap_or(0);
-        disk.set_faults(Some(Arc::new(move |call: &Call| on_call(&hook, member(call), call))));
+        let own = disk.clone();
+        disk.set_faults(Some(Arc::new(move |call: &Call| on_call(&hook, &own, member(call), call))));
         disks
     }
 
@@ -64,7 +65,24 @@ impl Disks {
     }
 }
 
-fn on_call(hook: &Mutex<Hook>, member: usize, call: &Call) -> Option<Fault> {
+impl Drop for Disks {
+    /// The disk and its hook refer to each other.
+    fn drop(&mut self) {
+        self.disk.set_faults(None);
+    }
+}
+
+/// The bytes that a read of a segment returns. A read-ahead asks for more than the file has.
+fn segment_read(disk: &Disk, call: &Call) -> u64 {
+    let asked = call.bytes as u64;
+    if call.offset + asked < SEGMENT_BYTES {
+        return asked;
+    }
+    let len = disk.image().files.get(&call.path).map_or(SEGMENT_BYTES, |file| file.len);
+    asked.min(len.saturating_sub(call.offset))
+}
+
+fn on_call(hook: &Mutex<Hook>, disk: &Disk, member: usize, call: &Call) -> Option<Fault> {
     if let Some(reader) = overlap::current_reader() {
         return reader.fault(member, call);
     }
@@ -72,10 +90,7 @@ fn on_call(hook: &Mutex<Hook>, member: usize, call: &Call) -> Option<Fault> {
     let cost = &mut hook.costs[member];
     let bytes = call.bytes as u64;
     match call.kind {
-        // A read may ask for more than the file has.
-        CallKind::Read if call.path.ends_with(".seg") => {
-            cost.read += bytes.min(SEGMENT_BYTES.saturating_sub(call.offset));
-        }
+        CallKind::Read if call.path.ends_with(".seg") => cost.read += segment_read(disk, call),
         CallKind::Read => cost.read += bytes,
         CallKind::Write if call.path.contains("/spare-") => cost.zero_filled += bytes,
         CallKind::Write => cost.written += bytes,
