@@ -92,7 +92,8 @@ impl Scenario {
         let mut was_killed = false;
         loop {
             let repaired_bytes = if was_killed { self.damage.file_bytes } else { 0 };
-            let budget = Budget::open(self.store_bytes(), repaired_bytes);
+            let budget = Budget::open(self.store_bytes(), repaired_bytes)
+                .with_rebuild(self.damage.file_bytes, self.fork.state().groups.len());
             self.disks.take_costs();
             let (engine, report) = must("open", paths.open(&self.disks.disk, None))?;
             budget.check(self.disks.take_costs(), [0; 2])?;

@@ -93,6 +93,11 @@ impl Budget {
         }
     }
 
+    /// Allows for the rebuild of corrupt segments of this total length. Like a rewrite, it may read a block ahead for each group.
+    pub(super) fn with_rebuild(self, corrupt_bytes: u64, groups: usize) -> Self {
+        Self { read: self.read + groups as u64 * corrupt_bytes, ..self }
+    }
+
     /// Checks the costs of both disks. `lag` is what each still had to write for earlier operations.
     pub(super) fn check(self, costs: [Cost; 2], lag: [u64; 2]) -> Judged {
         let Self { check, read, written } = self;
