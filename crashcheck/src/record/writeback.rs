@@ -45,6 +45,8 @@ pub(super) struct Writeback {
     stores: AtomicBool,
     /// Locked while writeback is forced.
     worker: Mutex<Option<Worker>>,
+    /// Locked by the one serving thread that waits for writeback.
+    serving: Mutex<()>,
     tid: AtomicU32,
     arrivals: OnceLock<Sender<()>>,
     /// The host inode number and range of the write that waits for writeback.
@@ -120,14 +122,16 @@ impl Writeback {
         }
     }
 
-    /// Like [`force`](Self::force), for a serving thread, but returns at once if writeback is already in progress.
+    /// Like [`force`](Self::force), for a serving thread, but returns at once if another one is already waiting.
     /// Stores that are missed this way still precede the next sync. `write` is the change, if it is a write.
+    ///
+    /// Writeback that the tracer or a sync has begun is not enough, because it may have passed the page before the store.
     pub(super) fn force_before_change(&self, write: Option<(u64, Range<u64>)>) {
         if self.stores.load(Ordering::Relaxed)
-            && let Ok(worker) = self.worker.try_lock()
+            && let Ok(_alone) = self.serving.try_lock()
         {
             *lock(&self.write) = write;
-            worker.iter().for_each(|worker| self.run(worker));
+            lock(&self.worker).iter().for_each(|worker| self.run(worker));
             *lock(&self.write) = None;
         }
     }

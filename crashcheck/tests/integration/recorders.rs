@@ -133,6 +133,27 @@ fn stores_are_recorded_before_a_move_or_link_across_the_border() {
 }
 
 #[test]
+fn no_store_is_missed_while_another_process_forces_writeback() {
+    require!("python3");
+    for call in ["os.rename('staging/a', 'staging/a')", "open('staging/a', 'w').close()"] {
+        let program = format!(
+            "m = mapped(f); other = os.open('data/conf', os.O_RDWR); open('staging/a', 'w').close()\n\
+            child = os.fork()\n\
+            while child == 0: {call}\n\
+            for n in range(1000): m[0:2] = n.to_bytes(2, 'little'); os.pwrite(other, b'x', 0)\n\
+            os.kill(child, 9); os.waitpid(child, 0)"
+        );
+        // The other process may also have a page written back in the middle of a store, which adds a step.
+        let steps = steps(FUSE, &program);
+        let is_recorded = |n: u16| {
+            steps.iter().any(|op| matches!(op, Op::Write { data, .. } if data.starts_with(&n.to_le_bytes())))
+        };
+        let missed: Vec<_> = (0..1000).filter(|n| !is_recorded(*n)).collect();
+        assert_eq!(missed, [0_u16; 0], "{call}");
+    }
+}
+
+#[test]
 fn syncfs_on_the_parent_covers_the_directory() {
     require!("python3");
     let program = "import ctypes; os.pwrite(f, b'P', 0); ctypes.CDLL(None).syncfs(os.open('.', os.O_RDONLY))";
