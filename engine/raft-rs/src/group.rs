@@ -38,6 +38,14 @@ pub use fetch::{Fetch, Fetched};
 use fetch::{Fetcher, Fetches};
 pub use start::StateMachine;
 
+/// When the install of a snapshot must be durable.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Durability {
+    OnReturn,
+    /// The supervisor syncs the log before Raft starts, so the groups of a replacement can share an fsync.
+    BeforeStart,
+}
+
 /// State that the clones of a group share between raft's calls.
 struct Held<V: Vfs> {
     /// Outgoing snapshots, by peer.
@@ -181,7 +189,7 @@ impl<V: Vfs> Group<V> {
         let metadata = snapshot.mut_metadata();
         (metadata.index, metadata.term) = (1, 1);
         metadata.set_conf_state(conf.clone());
-        self.install_external(&**application, &snapshot).map(|()| true)
+        self.install_external(&**application, &snapshot, Durability::OnReturn).map(|()| true)
     }
 
     /// The value of a record that was written with [`Writer::put_record`](crate::Writer::put_record).
@@ -335,7 +343,7 @@ impl<V: Vfs> Group<V> {
     }
 
     /// Installs a peer's snapshot.
-    pub(crate) fn restore(&self, snapshot: &Snapshot) -> Result<()> {
+    pub(crate) fn restore(&self, snapshot: &Snapshot, durability: Durability) -> Result<()> {
         let metadata = snapshot.get_metadata();
         let id = LogId::new(metadata.index, metadata.term);
         self.settle_install()?;
@@ -344,7 +352,7 @@ impl<V: Vfs> Group<V> {
             return self.install_received(id, &snapshot.data);
         }
         match &self.external {
-            Some(application) => self.install_external(&**application, snapshot),
+            Some(application) => self.install_external(&**application, snapshot, durability),
             None => self.install(id, metadata.get_conf_state(), &snapshot.data),
         }
     }

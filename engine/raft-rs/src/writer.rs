@@ -14,7 +14,7 @@ use seawall::{Engine, Error, GroupStatus, Index, Lost, Outcome, Ticket, Vote};
 
 use crate::convert::stored;
 use crate::error::{UsageError, failed, misused};
-use crate::group::Group;
+use crate::group::{Durability, Group};
 use crate::records::{APPLIED, Applied, RESERVED};
 
 mod batches;
@@ -72,7 +72,7 @@ impl<V: Vfs> Writer<V> {
             let mut first = Self::new(&group.engine);
             first.batches.push(group, vote.take().map(Op::Vote));
             drop(first.submit()?);
-            group.restore(ready.snapshot())?;
+            group.restore(ready.snapshot(), Durability::OnReturn)?;
             status = group.status()?;
         }
         let last = ready.entries().last().map(|entry| entry.index).or(snapshot);

@@ -24,7 +24,7 @@ use seawall::vfs::Vfs;
 use seawall::{Digest, Error, GroupStatus, Index, LogId, Lost, SnapshotOwner, Ticket, WriteBatch};
 
 use super::storage::is_member;
-use super::{Group, snapshot_index};
+use super::{Durability, Group, snapshot_index};
 use crate::error::{UsageError, failed, misused};
 use crate::records::{APPLIED, Applied, INSTALLING, Install, SNAPSHOT};
 use crate::writer::check_durable;
@@ -127,11 +127,12 @@ impl<V: Vfs> Group<V> {
         Ok(None)
     }
 
-    /// Passes a snapshot to the application, and switches the log to it. Durable on return.
+    /// Passes a snapshot to the application, and switches the log to it.
     pub(super) fn install_external(
         &self,
         application: &dyn ExternalSnapshots,
         snapshot: &Snapshot,
+        durability: Durability,
     ) -> Result<()> {
         let metadata = snapshot.get_metadata();
         let install = Install::of(metadata);
@@ -147,7 +148,10 @@ impl<V: Vfs> Group<V> {
         application.install(snapshot)?;
         let status = self.status()?;
         let begins_catch_up = status.recovering && status.last.index == Index(0);
-        if begins_catch_up && deferred::has_many_groups(raw(&self.engine)) {
+        if durability == Durability::BeforeStart
+            && begins_catch_up
+            && deferred::has_many_groups(raw(&self.engine))
+        {
             // After a crash the record finishes the install, so the switch can share the fsync of the next group's record.
             self.submit(self.switch_batch(&install)?)?.defer();
             return Ok(());

@@ -5,7 +5,7 @@ use raft::eraftpb::{Entry, Snapshot};
 use seawall::vfs::Vfs;
 use seawall::{Lost, Vote};
 
-use super::Group;
+use super::{Durability, Group};
 use crate::convert::stored;
 use crate::error::{UsageError, failed, misused};
 
@@ -70,7 +70,7 @@ impl<V: Vfs> Group<V> {
         if self.status()?.recovering
             && let Some(snapshot) = snapshot
         {
-            self.restore(snapshot)?;
+            self.restore(snapshot, Durability::OnReturn)?;
         }
         let first = self.status()?.first.0;
         let entries: Vec<_> = committed.iter().skip_while(|entry| entry.index < first).map(stored).collect();
@@ -107,6 +107,6 @@ impl<V: Vfs> Group<V> {
         if self.status()?.lost.is_empty() {
             return Ok(false);
         }
-        self.restore(snapshot).map(|()| true)
+        self.restore(snapshot, Durability::OnReturn).map(|()| true)
     }
 }

@@ -14,6 +14,7 @@ use super::Progress;
 use super::session::Session;
 use super::wire::{Request, digest, number};
 use crate::convert::{found_configuration, from_vec};
+use crate::group::Durability;
 
 /// A download is given up after this many attempts in a row in which its peer did not answer.
 const MAX_SILENT_ATTEMPTS: u64 = 10;
@@ -171,6 +172,6 @@ impl<V: Vfs> Session<'_, V> {
         }
         tracing::info!(peer, index = snapshot.get_metadata().index, "installing a peer's snapshot");
         progress.snapshot_term = term.max(progress.snapshot_term);
-        self.supervisor.group.restore(&snapshot)
+        self.supervisor.group.restore(&snapshot, Durability::BeforeStart)
     }
 }

@@ -186,3 +186,22 @@ fn a_raw_node_that_is_created_before_its_supervisor_asks_for_it_has_a_durable_lo
     learners.last_mut().unwrap().start(2);
     assert_eq!(status().durable_last, status().last.index);
 }
+
+#[test]
+fn the_applications_own_catch_up_and_bootstrap_are_durable_on_return() {
+    let disk = store_of(2);
+    disk.track();
+    let learners = open(&disk, 2, &machines());
+    let durable_index = |id| {
+        let (durable, _) = Store::open_read_only_in(MemVfs::from_image(disk.durable_image())).unwrap();
+        durable.group(GroupId(id)).unwrap().last.index.0
+    };
+    let mut snapshot = Snapshot::default();
+    snapshot.mut_metadata().index = 5;
+    snapshot.mut_metadata().term = 1;
+    snapshot.mut_metadata().set_conf_state(members());
+    learners[0].group.catch_up(Some(&snapshot), &[]).unwrap();
+    assert_eq!(durable_index(1), 5);
+    assert!(learners[1].group.bootstrap(&members(), b"").unwrap());
+    assert_eq!(durable_index(2), 1);
+}
