@@ -143,8 +143,8 @@ fn no_store_is_missed_while_another_process_forces_writeback() {
             for n in range(1000): m[0:2] = n.to_bytes(2, 'little'); os.pwrite(other, b'x', 0)\n\
             os.kill(child, 9); os.waitpid(child, 0)"
         );
-        // The other process may also have a page written back in the middle of a store, which adds a step.
         let steps = steps(FUSE, &program);
+        // The number of steps varies, because the child's writeback can catch a store halfway. So look for each value.
         let is_recorded = |n: u16| {
             steps.iter().any(|op| matches!(op, Op::Write { data, .. } if data.starts_with(&n.to_le_bytes())))
         };

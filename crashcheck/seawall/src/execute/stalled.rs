@@ -74,7 +74,7 @@ pub fn stall(nth: u64, answer: Answer) -> Option<Vec<Violation>> {
         tell.send(false).expect("the receiver is alive");
     });
     if !heard.recv().expect("the writer signals before it exits") {
-        // The calls of the close would otherwise count towards `nth`.
+        // Dropping `app` closes the store, and none of those calls may hang.
         app.disarm();
         return None;
     }

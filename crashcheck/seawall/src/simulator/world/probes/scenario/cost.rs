@@ -70,11 +70,12 @@ impl Budget {
 
     /// One copy of the segment, however many entries of it are repaired. The source is read twice to detect misreads,
     /// and the copy is scanned for other damage. If it has some, it is also rebuilt, within the same budget again.
-    pub(super) fn repair(payload: u64, has_other_damage: bool) -> Self {
-        let copies = 1 + u64::from(has_other_damage);
+    pub(super) fn repair(payload: u64, has_other_damage: bool, groups: usize) -> Self {
+        let rebuilds = u64::from(has_other_damage);
+        let copies = 1 + rebuilds;
         let read = copies * 5 * SEGMENT_BYTES + 4 * payload;
         let written = copies * SEGMENT_BYTES + 2 * payload + OVERHEAD;
-        Self { check: "cost of a repair", read, written }
+        Self { check: "cost of a repair", read, written }.with_rebuild(rebuilds * SEGMENT_BYTES, groups)
     }
 
     /// A backup or a verification passes over the store a few times, however many groups it has.

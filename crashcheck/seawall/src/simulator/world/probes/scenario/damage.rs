@@ -152,10 +152,7 @@ impl Running<'_> {
         let engine = self.engine;
         if let Some(CorruptBatch { live, count }) = self.scenario.damage.entries.remove(&id) {
             let payload = live.iter().map(|entry| entry.data.len() as u64).sum();
-            let has_other_damage = live.len() < count;
-            let rebuilt_bytes = if has_other_damage { SEGMENT_BYTES } else { 0 };
-            let budget = Budget::repair(payload, has_other_damage)
-                .with_rebuild(rebuilt_bytes, self.state().groups.len());
+            let budget = Budget::repair(payload, live.len() < count, self.state().groups.len());
             must("repair_range", self.metered(budget, || engine.repair_range(id, &live))?)?;
         }
         if let Some((_, Some(chunk))) = self.scenario.damage.snapshots.get(&id).cloned() {

@@ -66,7 +66,7 @@ impl Disks {
 }
 
 impl Drop for Disks {
-    /// The disk and its hook refer to each other.
+    /// Removes the hook. It holds a clone of the disk, so neither would be freed otherwise.
     fn drop(&mut self) {
         self.disk.set_faults(None);
     }
