@@ -300,6 +300,7 @@ const PARALLEL: &[Case] = cases![
     subjects::die_with_crashcheck,
     unmapping::concurrent_unmapping_is_recorded,
     unmapping::endless_unmapping_times_out,
+    unmapping::slow_executable_is_no_deadlock,
     usage::errors_suggest_a_fix,
     usage::help_begins_with_what_a_first_run_needs,
     usage::show_and_replay_print_json,

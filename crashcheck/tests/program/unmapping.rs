@@ -2,10 +2,11 @@
 //!
 //! The program has more threads than the recorder. They share a file, so one that unmaps waits for one that writes.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::process::Command;
 use std::thread;
 
 use super::fixture::me;
@@ -51,4 +52,21 @@ pub(crate) fn concurrent_unmapping_is_recorded() {
 
 pub(crate) fn endless_unmapping_times_out() {
     record(&Fixture::new(), &["--time-limit", "1"], "write-and-unmap-for-ever").ends(4);
+}
+
+/// The first read of the program's executable outlasts the unwinder's timeout, as it can on a cold or busy disk.
+pub(crate) fn slow_executable_is_no_deadlock() {
+    if Command::new("strace").arg("-V").output().is_err() {
+        return crate::skip("it needs strace");
+    }
+    let fixture = Fixture::new();
+    let program = fs::canonicalize("/bin/mkdir").unwrap();
+    let program = program.to_str().unwrap();
+    let delay = "inject=read,pread64:delay_enter=2500000:when=1";
+    let strace = ["strace", "-f", "-o", "delays", "-P", program, "-e", "trace=read,pread64", "-e", delay];
+    let record = ["record", "--no-ptrace", "--dir", "data", "-o", "run.trace", "--", program, "data/a"];
+    finish(&mut fixture.wrapped(&strace, &record)).ends(0);
+    assert!(fixture.read("delays").contains("(DELAYED)"));
+    let has_site: Vec<_> = fixture.recording().metas.iter().map(|meta| meta.site != 0).collect();
+    assert_eq!(has_site, [true]);
 }

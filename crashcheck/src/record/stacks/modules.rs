@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use framehop::ExplicitModuleSectionInfo;
 use gimli::{BaseAddresses, EhFrame, EhFrameHdr, NativeEndian, UnwindSection};
@@ -36,6 +37,30 @@ pub(super) struct Modules {
     functions: HashMap<(String, String), u32>,
     /// The total size of the Go function tables in `known`.
     go_bytes: u64,
+    pub(super) loads: Arc<Loads>,
+}
+
+/// Tells other threads when files are being loaded. It counts the start and the end of each load.
+#[derive(Debug, Default)]
+pub(super) struct Loads(AtomicU64);
+
+impl Loads {
+    /// The present moment, for [`any_since`](Self::any_since).
+    pub(super) fn mark(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// Whether a file was being loaded at any time since `mark`.
+    pub(super) fn any_since(&self, mark: u64) -> bool {
+        !mark.is_multiple_of(2) || self.mark() != mark
+    }
+
+    fn during<T>(&self, load: impl FnOnce() -> T) -> T {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        let loaded = load();
+        self.0.fetch_add(1, Ordering::Relaxed);
+        loaded
+    }
 }
 
 /// A file's code.
@@ -79,7 +104,14 @@ impl Code {
 
 impl Modules {
     pub(super) fn new(recorded: Vec<(PathBuf, File)>) -> Self {
-        Self { recorded, list: Vec::new(), known: HashMap::new(), functions: HashMap::new(), go_bytes: 0 }
+        Self {
+            recorded,
+            list: Vec::new(),
+            known: HashMap::new(),
+            functions: HashMap::new(),
+            go_bytes: 0,
+            loads: Arc::default(),
+        }
     }
 
     /// A path to a recorded file that bypasses the FUSE mount, all of whose threads may be waiting for this unwind.
@@ -115,10 +147,11 @@ impl Modules {
             return known.clone();
         }
         let module = u32::try_from(self.list.len()).ok()?;
-        let go = go::Table::read(&file, MOST_GO_BYTES - self.go_bytes);
-        self.go_bytes += go.as_ref().map_or(0, go::Table::size);
-        let cache = ReadCache::new(file);
-        let read = read(&cache, module, go);
+        let read = self.loads.during(|| {
+            let go = go::Table::read(&file, MOST_GO_BYTES - self.go_bytes);
+            self.go_bytes += go.as_ref().map_or(0, go::Table::size);
+            read(&ReadCache::new(file), module, go)
+        });
         if let Some((_, id)) = &read {
             self.list.push(Module { path: path.to_owned(), id: id.clone(), len: meta.len(), function: None });
         }
