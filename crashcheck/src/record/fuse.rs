@@ -32,6 +32,7 @@ use rustix::io::Errno;
 use crate::record::hold;
 use crate::record::power::Power;
 use crate::record::trace_writer::{SharedTrace, TraceWriter, Who};
+use crate::record::writeback::WaitingWrite;
 use crate::sandbox::multi_dir;
 use crate::trace::metadata::MOST_XATTR;
 use crate::trace::recording::Note;
@@ -42,6 +43,7 @@ mod bad_sectors;
 mod changes;
 pub(crate) mod nodes;
 
+use changes::Caller;
 use nodes::{Handle, Node, Nodes};
 
 /// Only this mount changes the directory, so the kernel's caches stay valid.
@@ -203,12 +205,17 @@ impl Recorder {
         if !self.trace.writeback.is_needed() && !self.trace.has_server() {
             return answer(self);
         }
-        // The serving threads must stay free to receive the stores, and while a sync is held. If no thread starts, the dropped reply gives EIO.
-        let recorder = self.clone();
-        let _ = thread::Builder::new().name("sync".to_owned()).spawn(move || {
+        self.in_own_thread(move |recorder| {
             recorder.trace.writeback.force();
-            answer(&recorder);
+            answer(recorder);
         });
+    }
+
+    /// Answers a request that waits for stores or is held, so that the serving threads stay free. If no thread starts,
+    /// the dropped reply gives EIO.
+    fn in_own_thread(&self, answer: impl FnOnce(&Self) + Send + 'static) {
+        let recorder = self.clone();
+        let _ = thread::Builder::new().name("request".to_owned()).spawn(move || answer(&recorder));
     }
 
     /// Syncs a file or directory for real, and notes it once it returned.
@@ -353,7 +360,7 @@ impl Filesystem for Recorder {
         let set = || {
             let node = self.nodes.get(ino)?;
             if let Some(len) = size {
-                self.set_len(req, &node, len)?;
+                self.set_len(Caller::of(req), &node, len)?;
             }
             self.alter(&node, || node.set(mode, uid, gid).and_then(|()| set_times(&node, atime, mtime)))?;
             self.get_attr(ino)
@@ -380,15 +387,25 @@ impl Filesystem for Recorder {
         reply: ReplyEntry,
     ) {
         let mode = mode.bits().into();
-        let make = |dir: &Node| {
-            rustix::fs::mknodat(&dir.fd, name, raw_kind(kind), Mode::from_raw_mode(mode), u64::from(rdev))
-        };
-        let made = self.make(req, "mknod", (parent, name), Some(mode), make, |writer, who, at, made| {
-            if made.is_file() {
-                writer.made_file(who, at, made);
-            }
+        let name = name.to_owned();
+        self.after_stores(req, move |recorder, caller| {
+            let make = |dir: &Node| {
+                rustix::fs::mknodat(
+                    &dir.fd,
+                    &name,
+                    raw_kind(kind),
+                    Mode::from_raw_mode(mode),
+                    u64::from(rdev),
+                )
+            };
+            let made =
+                recorder.make(caller, "mknod", (parent, &name), Some(mode), make, |writer, who, at, made| {
+                    if made.is_file() {
+                        writer.made_file(who, at, made);
+                    }
+                });
+            entry(reply, made.map(|(_, attr)| attr));
         });
-        entry(reply, made.map(|(_, attr)| attr));
     }
 
     fn mkdir(
@@ -403,17 +420,27 @@ impl Filesystem for Recorder {
         reply: ReplyEntry,
     ) {
         let mode = mode.bits().into();
-        let make = |dir: &Node| rustix::fs::mkdirat(&dir.fd, name, Mode::from_raw_mode(mode));
-        let made = self.make(req, "mkdir", (parent, name), Some(mode), make, TraceWriter::made_dir);
-        entry(reply, made.map(|(_, attr)| attr));
+        let name = name.to_owned();
+        self.after_stores(req, move |recorder, caller| {
+            let make = |dir: &Node| rustix::fs::mkdirat(&dir.fd, &name, Mode::from_raw_mode(mode));
+            let made =
+                recorder.make(caller, "mkdir", (parent, &name), Some(mode), make, TraceWriter::made_dir);
+            entry(reply, made.map(|(_, attr)| attr));
+        });
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        answer!(reply, self.remove(req, parent, name, false), _done => reply.ok());
+        let name = name.to_owned();
+        self.after_stores(req, move |recorder, caller| {
+            answer!(reply, recorder.remove(caller, parent, &name, false), _done => reply.ok());
+        });
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        answer!(reply, self.remove(req, parent, name, true), _done => reply.ok());
+        let name = name.to_owned();
+        self.after_stores(req, move |recorder, caller| {
+            answer!(reply, recorder.remove(caller, parent, &name, true), _done => reply.ok());
+        });
     }
 
     fn symlink(
@@ -426,11 +453,14 @@ impl Filesystem for Recorder {
         _contexts: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let make = |dir: &Node| rustix::fs::symlinkat(target, &dir.fd, name);
-        let made = self.make(req, "symlink", (parent, name), None, make, |writer, who, at, _| {
-            writer.made_symlink(who, at, names::text(target.as_os_str()));
+        let (name, target) = (name.to_owned(), target.to_owned());
+        self.after_stores(req, move |recorder, caller| {
+            let make = |dir: &Node| rustix::fs::symlinkat(&target, &dir.fd, &name);
+            let made = recorder.make(caller, "symlink", (parent, &name), None, make, |writer, who, at, _| {
+                writer.made_symlink(who, at, names::text(target.as_os_str()));
+            });
+            entry(reply, made.map(|(_, attr)| attr));
         });
-        entry(reply, made.map(|(_, attr)| attr));
     }
 
     fn rename(
@@ -444,12 +474,18 @@ impl Filesystem for Recorder {
         _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        let done = self.move_name(req, (parent, name), (newparent, newname), flags);
-        answer!(reply, done, _done => reply.ok());
+        let (name, newname) = (name.to_owned(), newname.to_owned());
+        self.after_stores(req, move |recorder, caller| {
+            let done = recorder.move_name(caller, (parent, &name), (newparent, &newname), flags);
+            answer!(reply, done, _done => reply.ok());
+        });
     }
 
     fn link(&self, req: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
-        entry(reply, self.link_to(req, ino, newparent, newname));
+        let newname = newname.to_owned();
+        self.after_stores(req, move |recorder, caller| {
+            entry(reply, recorder.link_to(caller, ino, newparent, &newname));
+        });
     }
 
     fn open(&self, _req: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
@@ -484,26 +520,29 @@ impl Filesystem for Recorder {
         _lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let write = || {
-            let node = self.nodes.get(ino)?;
-            if write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
-                return self.store(&node, fh, offset, bytes);
-            }
-            self.trace
-                .writeback
-                .force_before_change(Some((node.backing_ino, offset..offset + bytes.len() as u64)));
-            let written = self.write_at(req.pid(), &node, fh, offset, bytes, "write")?;
-            // The kernel sets this bit for `O_SYNC` and for the flags of a single call too.
-            if flags.0 & nix::libc::O_DSYNC != 0 {
-                self.trace.lock().expect_write_sync(
-                    req.pid(),
-                    node.backing_ino,
-                    offset..offset + u64::from(written),
-                );
-            }
-            Ok(written)
+        let node = match self.nodes.get(ino) {
+            Ok(node) => node,
+            Err(error) => return reply.error(error.into()),
         };
-        answer!(reply, write(), written => reply.written(written));
+        if write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
+            answer!(reply, self.store(&node, fh, offset, bytes), written => reply.written(written));
+            return;
+        }
+        let tid = req.pid();
+        let waiting =
+            WaitingWrite { backing_ino: node.backing_ino, range: offset..offset + bytes.len() as u64 };
+        let answer = move |recorder: &Self, bytes: &[u8]| {
+            let done = recorder.write_call(tid, &node, fh, offset, bytes, flags);
+            answer!(reply, done, written => reply.written(written));
+        };
+        if !self.trace.writeback.precedes_changes() {
+            return answer(self, bytes);
+        }
+        let bytes = bytes.to_vec();
+        self.in_own_thread(move |recorder| {
+            recorder.trace.writeback.force_before(&waiting);
+            answer(recorder, &bytes);
+        });
     }
 
     fn release(
@@ -613,12 +652,18 @@ impl Filesystem for Recorder {
     ) {
         let how = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC;
         let mode = mode.bits().into();
-        let make = |dir: &Node| rustix::fs::openat(&dir.fd, name, how, Mode::from_raw_mode(mode)).map(drop);
-        let made = self.make(req, "open", (parent, name), Some(mode), make, TraceWriter::made_file);
-        let opened = made
-            .and_then(|(node, attr)| Ok((self.nodes.add_handle(Handle::File(node.open(flags.0)?)), attr)));
-        answer!(reply, opened, opened => {
-            reply.created(&TTL, &opened.1, Generation(0), opened.0, FopenFlags::FOPEN_KEEP_CACHE);
+        let name = name.to_owned();
+        self.after_stores(req, move |recorder, caller| {
+            let make =
+                |dir: &Node| rustix::fs::openat(&dir.fd, &name, how, Mode::from_raw_mode(mode)).map(drop);
+            let made =
+                recorder.make(caller, "open", (parent, &name), Some(mode), make, TraceWriter::made_file);
+            let opened = made.and_then(|(node, attr)| {
+                Ok((recorder.nodes.add_handle(Handle::File(node.open(flags.0)?)), attr))
+            });
+            answer!(reply, opened, opened => {
+                reply.created(&TTL, &opened.1, Generation(0), opened.0, FopenFlags::FOPEN_KEEP_CACHE);
+            });
         });
     }
 
@@ -634,8 +679,11 @@ impl Filesystem for Recorder {
     ) {
         let mode = FallocateFlags::from_bits_retain(mode.bits().cast_unsigned());
         let range = offset..offset.saturating_add(length);
-        let done = self.nodes.get(ino).and_then(|node| self.allocate(req, &node, fh, range, mode));
-        answer!(reply, done, _done => reply.ok());
+        self.after_stores(req, move |recorder, caller| {
+            let done =
+                recorder.nodes.get(ino).and_then(|node| recorder.allocate(caller, &node, fh, range, mode));
+            answer!(reply, done, _done => reply.ok());
+        });
     }
 }
 

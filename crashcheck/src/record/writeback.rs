@@ -10,7 +10,7 @@
 //!
 //! Two rules prevent deadlocks:
 //!
-//! - At most one serving thread waits for writeback, so the others can receive it.
+//! - No thread that serves the mount waits for writeback, so those threads are free to receive it.
 //! - The thread has its own descriptor table, without `/dev/fuse`. If crashcheck is killed while the thread waits for a
 //!   reply, the connection still closes, and the kernel ends the wait.
 
@@ -21,7 +21,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::thread::{self, JoinHandle};
 
 use anyhow::Context;
@@ -45,13 +45,17 @@ pub(super) struct Writeback {
     stores: AtomicBool,
     /// Locked while writeback is forced.
     worker: Mutex<Option<Worker>>,
-    /// Locked by the one serving thread that waits for writeback.
-    serving: Mutex<()>,
     tid: AtomicU32,
     arrivals: OnceLock<Sender<()>>,
-    /// The host inode number and range of the write that waits for writeback.
-    write: Mutex<Option<(u64, Range<u64>)>>,
+    writes: Mutex<Vec<WaitingWrite>>,
     traffic: Mutex<Traffic>,
+}
+
+/// A write that waits for writeback. It is already in the page cache, but is not recorded yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct WaitingWrite {
+    pub(super) backing_ino: u64,
+    pub(super) range: Range<u64>,
 }
 
 /// The background requests since writeback was last forced.
@@ -115,25 +119,25 @@ impl Writeback {
         self.may_store.load(Ordering::Relaxed)
     }
 
+    /// Whether writeback must be forced before each change, and not only before each sync.
+    pub(super) fn precedes_changes(&self) -> bool {
+        self.stores.load(Ordering::Relaxed)
+    }
+
     /// Returns when all earlier stores are recorded. A thread that serves the mount must not call this.
+    ///
+    /// Each caller gets its own round, because one that has already begun may have passed a page before the store.
     pub(super) fn force(&self) {
         if self.is_needed() {
             lock(&self.worker).iter().for_each(|worker| self.run(worker));
         }
     }
 
-    /// Like [`force`](Self::force), for a serving thread, but returns at once if another one is already waiting.
-    /// Stores that are missed this way still precede the next sync. `write` is the change, if it is a write.
-    ///
-    /// Writeback that the tracer or a sync has begun is not enough, because it may have passed the page before the store.
-    pub(super) fn force_before_change(&self, write: Option<(u64, Range<u64>)>) {
-        if self.stores.load(Ordering::Relaxed)
-            && let Ok(_alone) = self.serving.try_lock()
-        {
-            *lock(&self.write) = write;
-            lock(&self.worker).iter().for_each(|worker| self.run(worker));
-            *lock(&self.write) = None;
-        }
+    /// Like [`force`](Self::force), before a write.
+    pub(super) fn force_before(&self, write: &WaitingWrite) {
+        lock(&self.writes).push(write.clone());
+        self.force();
+        lock(&self.writes).retain(|other| other != write);
     }
 
     fn run(&self, worker: &Worker) {
@@ -157,9 +161,9 @@ impl Writeback {
         traffic.files.extend(stored);
     }
 
-    /// The range of the write to a file that waits for writeback, if there is one.
-    pub(super) fn waiting_write(&self, backing_ino: u64) -> Option<Range<u64>> {
-        lock(&self.write).clone().filter(|(file, _)| *file == backing_ino).map(|(_, range)| range)
+    /// The writes that wait for writeback. None of them goes on while the guard is held.
+    pub(super) fn waiting_writes(&self) -> MutexGuard<'_, Vec<WaitingWrite>> {
+        lock(&self.writes)
     }
 
     /// Whether a request comes from the writeback thread.

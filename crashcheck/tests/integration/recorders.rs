@@ -135,13 +135,22 @@ fn stores_are_recorded_before_a_move_or_link_across_the_border() {
 #[test]
 fn no_store_is_missed_while_another_process_forces_writeback() {
     require!("python3");
-    for call in ["os.rename('staging/a', 'staging/a')", "open('staging/a', 'w').close()"] {
+    // Eight processes are more than the recorder has serving threads.
+    for (processes, call) in [
+        (1, "os.rename('staging/a', 'staging/a')"),
+        (1, "open('staging/a', 'w').close()"),
+        (1, "os.mkdir('data/d'); os.rmdir('data/d')"),
+        (8, "os.pwrite(own, b'y', 0)"),
+    ] {
         let program = format!(
             "m = mapped(f); other = os.open('data/conf', os.O_RDWR); open('staging/a', 'w').close()\n\
-            child = os.fork()\n\
-            while child == 0: {call}\n\
+            children = []\n\
+            for n in range({processes}):\n \
+                own = os.open(f'data/{{n}}', os.O_RDWR | os.O_CREAT)\n \
+                children.append(os.fork())\n \
+                while children[-1] == 0: {call}\n\
             for n in range(1000): m[0:2] = n.to_bytes(2, 'little'); os.pwrite(other, b'x', 0)\n\
-            os.kill(child, 9); os.waitpid(child, 0)"
+            for child in children: os.kill(child, 9); os.waitpid(child, 0)"
         );
         let steps = steps(FUSE, &program);
         // The number of steps varies, because the child's writeback can catch a store halfway. So look for each value.

@@ -1,7 +1,8 @@
 //! The FUSE requests that change the tree. Each is applied to the backing directory and recorded under the trace lock.
 //!
 //! Failed requests are not recorded, except for the written part of a short write. An injected error replaces the
-//! change.
+//! change. The stores that precede a request are recorded first, except before a truncation: the kernel holds back
+//! a file's writeback during that, so the tracer forces it before the call.
 
 use std::borrow::Cow;
 use std::ffi::OsStr;
@@ -15,7 +16,7 @@ use std::sync::{Arc, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use fuser::{FileAttr, FileHandle, INodeNo, RenameFlags, Request};
+use fuser::{FileAttr, FileHandle, INodeNo, OpenFlags, RenameFlags, Request};
 use rustix::fs::{AtFlags, FallocateFlags};
 use rustix::io::Errno;
 
@@ -31,15 +32,37 @@ const SETGID: u32 = 0o2000;
 /// How long the kernel may take to release a deleted file. Until then our descriptors keep its space in use.
 const RELEASE: Duration = Duration::from_millis(200);
 
+/// The sender of a request.
+#[derive(Clone, Copy)]
+pub(super) struct Caller {
+    tid: u32,
+    /// Its user and group ID.
+    owner: Option<(u32, u32)>,
+}
+
+impl Caller {
+    pub(super) fn of(req: &Request) -> Self {
+        Self { tid: req.pid(), owner: req.uid().zip(req.gid()) }
+    }
+}
+
 impl Recorder {
-    /// Locks the trace for a change, or returns the injected error.
-    fn begin(&self, req: &Request, call: &'static str) -> io::Result<(MutexGuard<'_, TraceWriter>, Who)> {
-        // The kernel holds back a file's writeback during its truncation, so the tracer forces it before that call.
-        if call != "truncate" {
-            self.trace.writeback.force_before_change(None);
+    /// Answers a request for a change, after the stores that precede it are recorded.
+    pub(super) fn after_stores(&self, req: &Request, answer: impl FnOnce(&Self, Caller) + Send + 'static) {
+        let caller = Caller::of(req);
+        if !self.trace.writeback.precedes_changes() {
+            return answer(self, caller);
         }
+        self.in_own_thread(move |recorder| {
+            recorder.trace.writeback.force();
+            answer(recorder, caller);
+        });
+    }
+
+    /// Locks the trace for a change, or returns the injected error.
+    fn begin(&self, caller: Caller, call: &'static str) -> io::Result<(MutexGuard<'_, TraceWriter>, Who)> {
         self.admit()?;
-        let begun = self.lock_for(call, req.pid());
+        let begun = self.lock_for(call, caller.tid);
         self.fail(call)?;
         Ok(begun)
     }
@@ -68,8 +91,9 @@ impl Recorder {
         self.trace.writeback.saw_mapping(true);
         self.trace.writeback.saw_request(Some(node.backing_ino));
         let mut pages = Cow::from(pages);
-        // A write that waits for this writeback is already in the page cache. It is recorded next, as its own step.
-        if let Some(write) = self.trace.writeback.waiting_write(node.backing_ino) {
+        // A waiting write is taken out of the pages. It is recorded as its own step, and not before this one.
+        let waiting = self.trace.writeback.waiting_writes();
+        for write in waiting.iter().filter(|it| it.backing_ino == node.backing_ino).map(|it| &it.range) {
             let within = |at: u64| {
                 usize::try_from(at.saturating_sub(offset)).map_or(pages.len(), |at| at.min(pages.len()))
             };
@@ -84,7 +108,25 @@ impl Recorder {
         self.write_at(0, node, fh, offset, &pages, "store")
     }
 
-    pub(super) fn write_at(
+    /// Carries out a write of the program.
+    pub(super) fn write_call(
+        &self,
+        tid: u32,
+        node: &Node,
+        fh: FileHandle,
+        offset: u64,
+        bytes: &[u8],
+        flags: OpenFlags,
+    ) -> io::Result<u32> {
+        let written = self.write_at(tid, node, fh, offset, bytes, "write")?;
+        // The kernel sets this bit for `O_SYNC` and for the flags of a single call too.
+        if flags.0 & nix::libc::O_DSYNC != 0 {
+            self.trace.lock().expect_write_sync(tid, node.backing_ino, offset..offset + u64::from(written));
+        }
+        Ok(written)
+    }
+
+    fn write_at(
         &self,
         tid: u32,
         node: &Node,
@@ -130,8 +172,8 @@ impl Recorder {
         changed
     }
 
-    pub(super) fn set_len(&self, req: &Request, node: &Node, len: u64) -> io::Result<()> {
-        let (mut writer, who) = self.begin(req, "truncate")?;
+    pub(super) fn set_len(&self, caller: Caller, node: &Node, len: u64) -> io::Result<()> {
+        let (mut writer, who) = self.begin(caller, "truncate")?;
         node.open(1)?.set_len(len)?;
         writer.cut(who, node.backing_ino, len);
         Ok(())
@@ -139,7 +181,7 @@ impl Recorder {
 
     pub(super) fn allocate(
         &self,
-        req: &Request,
+        caller: Caller,
         node: &Node,
         fh: FileHandle,
         range: Range<u64>,
@@ -147,7 +189,7 @@ impl Recorder {
     ) -> io::Result<()> {
         let handle = self.nodes.handle(fh)?;
         let Handle::File(file) = &*handle else { return Err(Errno::ISDIR.into()) };
-        let (mut writer, who) = self.begin(req, "fallocate")?;
+        let (mut writer, who) = self.begin(caller, "fallocate")?;
         let before = file.metadata()?.len();
         self.with_space(|| Ok(rustix::fs::fallocate(file, mode, range.start, range.end - range.start)?))
             .inspect_err(|e| self.power.iter().for_each(|power| power.observe(e.raw_os_error())))?;
@@ -160,7 +202,7 @@ impl Recorder {
     /// In a setgid directory it keeps the group that it inherited, and a directory keeps the bit too.
     pub(super) fn make(
         &self,
-        req: &Request,
+        caller: Caller,
         call: &'static str,
         (parent, name): (INodeNo, &OsStr),
         mode: Option<u32>,
@@ -168,12 +210,12 @@ impl Recorder {
         note: impl FnOnce(&mut TraceWriter, Who, At<'_>, &Metadata),
     ) -> io::Result<(Arc<Node>, FileAttr)> {
         let parent = self.nodes.parent(parent)?;
-        let (mut writer, who) = self.begin(req, call)?;
+        let (mut writer, who) = self.begin(caller, call)?;
         make(&parent)?;
         let (node, fresh) = self.nodes.find(&parent, name)?;
         let above = parent.fd.metadata()?;
         let ours = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
-        let theirs = req.uid().zip(req.gid()).filter(|theirs| *theirs != ours);
+        let theirs = caller.owner.filter(|theirs| *theirs != ours);
         let mode = mode.map(|mode| if fresh.is_dir() { mode | fresh.mode() & SETGID } else { mode });
         let gid = theirs.map(|(_, gid)| gid).filter(|_| above.mode() & SETGID == 0);
         node.set(mode, theirs.map(|(uid, _)| uid), gid)?;
@@ -186,13 +228,13 @@ impl Recorder {
 
     pub(super) fn link_to(
         &self,
-        req: &Request,
+        caller: Caller,
         ino: INodeNo,
         parent: INodeNo,
         name: &OsStr,
     ) -> io::Result<FileAttr> {
         let (node, parent) = (self.nodes.get(ino)?, self.nodes.parent(parent)?);
-        let (mut writer, who) = self.begin(req, "link")?;
+        let (mut writer, who) = self.begin(caller, "link")?;
         rustix::fs::linkat(&node.fd, "", &parent.fd, name, AtFlags::EMPTY_PATH)?;
         let (_, linked) = self.nodes.find(&parent, name)?;
         let at = At { dir: parent.backing_ino, name: &names::text(name) };
@@ -206,9 +248,9 @@ impl Recorder {
         Ok(self.nodes.attr(&linked))
     }
 
-    pub(super) fn remove(&self, req: &Request, parent: INodeNo, name: &OsStr, dir: bool) -> io::Result<()> {
+    pub(super) fn remove(&self, caller: Caller, parent: INodeNo, name: &OsStr, dir: bool) -> io::Result<()> {
         let parent = self.nodes.parent(parent)?;
-        let (mut writer, who) = self.begin(req, if dir { "rmdir" } else { "unlink" })?;
+        let (mut writer, who) = self.begin(caller, if dir { "rmdir" } else { "unlink" })?;
         let was = metadata_at(&parent, name)?;
         let flags = if dir { AtFlags::REMOVEDIR } else { AtFlags::empty() };
         rustix::fs::unlinkat(&parent.fd, name, flags)?;
@@ -220,13 +262,13 @@ impl Recorder {
 
     pub(super) fn move_name(
         &self,
-        req: &Request,
+        caller: Caller,
         from: (INodeNo, &OsStr),
         to: (INodeNo, &OsStr),
         flags: RenameFlags,
     ) -> io::Result<()> {
         let (old, new) = (self.nodes.get(from.0)?, self.nodes.parent(to.0)?);
-        let (mut writer, who) = self.begin(req, "rename")?;
+        let (mut writer, who) = self.begin(caller, "rename")?;
         let (moved, was) = (metadata_at(&old, from.1)?, metadata_at(&new, to.1).ok());
         if flags.contains(RenameFlags::RENAME_WHITEOUT) {
             return Err(Errno::INVAL.into());
