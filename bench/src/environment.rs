@@ -18,6 +18,9 @@ pub struct Environment {
     pub journal: Option<bool>,
     /// The source of the mount.
     pub device: String,
+    /// The directory, if the run has measured in another one with the same kind of file system.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub directory: Option<String>,
     /// The number of processors.
     pub processors: usize,
     /// The processor's model name.
@@ -47,6 +50,7 @@ impl Environment {
             journal: journal(&file_system, dir),
             file_system,
             device,
+            directory: None,
             processors: std::thread::available_parallelism()?.get(),
             cpu: cpu().unwrap_or_else(unknown),
             commit: commit(),
@@ -57,7 +61,9 @@ impl Environment {
     /// The volume's name in tables.
     #[must_use]
     pub fn volume(&self) -> String {
-        format!("{}{}", self.file_system, if self.journal == Some(false) { " without a journal" } else { "" })
+        let journal = if self.journal == Some(false) { " without a journal" } else { "" };
+        let directory = self.directory.as_ref().map(|dir| format!(" in {dir}")).unwrap_or_default();
+        format!("{}{journal}{directory}", self.file_system)
     }
 }
 

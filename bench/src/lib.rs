@@ -15,6 +15,7 @@ pub mod results;
 pub mod role;
 pub mod sample;
 pub mod saved;
+pub mod scratch;
 pub mod serve;
 pub mod stats;
 pub mod store;

@@ -31,6 +31,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use seawall_bench::role::{self, Role};
+use seawall_bench::scratch::Scratch;
 
 /// Benchmark seawall against the raw disk and other storage engines.
 #[derive(Parser)]
@@ -97,25 +98,25 @@ fn main() -> ExitCode {
     let dir = cli.dir.unwrap_or_else(std::env::temp_dir);
     let done = match cli.command {
         Command::Targets(args) => args.run(&dir),
-        Command::NewStore(args) => args.run(&dir),
+        Command::NewStore(args) => Scratch::within(&dir, |dir| args.run(dir)),
         Command::Manual => manual::regenerate(),
-        Command::Compare(args) => args.run(&dir),
+        Command::Compare(args) => Scratch::within(&dir, |dir| args.run(dir)),
         Command::Table(args) => args.run(),
         Command::Plots(args) => args.run(),
-        Command::Sustained(args) => args.run(&dir),
-        Command::Mixed(args) => args.run(&dir),
-        Command::Facets(args) => args.run(&dir),
-        Command::Groups(args) => args.run(&dir),
-        Command::Snapshots(args) => args.run(&dir),
-        Command::Crowd(args) => args.run(&dir),
-        Command::Small(args) => args.run(&dir),
-        Command::Stalls(args) => args.run(&dir),
-        Command::Pinned(args) => args.run(&dir),
-        Command::Mirror(args) => args.run(&dir),
-        Command::Open(args) => args.run(&dir),
-        Command::Reads(args) => args.run(&dir),
-        Command::Backends(args) => args.run(&dir),
-        Command::Instructions(args) => args.run(&dir),
+        Command::Sustained(args) => Scratch::within(&dir, |dir| args.run(dir)),
+        Command::Mixed(args) => Scratch::within(&dir, |dir| args.run(dir)),
+        Command::Facets(args) => Scratch::within(&dir, |dir| args.run(dir)),
+        Command::Groups(args) => Scratch::within(&dir, |dir| args.run(dir)),
+        Command::Snapshots(args) => Scratch::within(&dir, |dir| args.run(dir)),
+        Command::Crowd(args) => Scratch::within(&dir, |dir| args.run(dir)),
+        Command::Small(args) => Scratch::within(&dir, |dir| args.run(dir)),
+        Command::Stalls(args) => Scratch::within(&dir, |dir| args.run(dir)),
+        Command::Pinned(args) => Scratch::within(&dir, |dir| args.run(dir)),
+        Command::Mirror(args) => Scratch::within(&dir, |dir| args.run(dir)),
+        Command::Open(args) => Scratch::within(&dir, |dir| args.run(dir)),
+        Command::Reads(args) => Scratch::within(&dir, |dir| args.run(dir)),
+        Command::Backends(args) => Scratch::within(&dir, |dir| args.run(dir)),
+        Command::Instructions(args) => Scratch::within(&dir, |dir| args.run(dir)),
         Command::InstructionsOne(args) => args.run(&dir),
         Command::Role(role) => role.run(role::open),
     };

@@ -104,7 +104,7 @@ fn block(name: &str, run: &[Case]) -> anyhow::Result<String> {
         "furthest-behind" => summary::furthest_behind(&with_peers),
         "behind" => summary::behind(&with_peers),
         "conditions" => tables::conditions(&[appends, disk, groups, catch_ups].concat()),
-        "workloads" => tables::workloads(&[appends, disk].concat()),
+        "workloads" => tables::workloads(&[appends, disk, groups].concat()),
         "tables" => tables::by_volume(&appends),
         "disk" => tables::by_volume_with(&disk, "Next to the disk on "),
         "groups" => many_groups::table(&groups),

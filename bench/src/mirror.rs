@@ -13,6 +13,7 @@ use anyhow::{Context, ensure};
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
 use seawall::{CreateOptions, Engine, Entry, GroupId, Index, Mirror, MirrorMode, Options, Store};
+use seawall_bench::scratch::Scratch;
 use seawall_bench::store::at_full_size;
 use seawall_bench::table::{Column, Printer, TEXT};
 use serde::Serialize;
@@ -104,15 +105,14 @@ impl Args {
     }
 
     fn measure(&self, dir: &Path, mode: Option<MirrorMode>, trouble: Trouble) -> anyhow::Result<Row> {
-        let dirs = [tempfile::tempdir_in(dir)?, tempfile::tempdir_in(self.second.as_deref().unwrap_or(dir))?];
-        let disks = dirs.each_ref().map(|dir| Troubled::new(OsVfs::at(dir)));
-        Engine::create(&dirs[0], &CreateOptions { segment_bytes: SEGMENT, ..at_full_size() })?;
+        let scratch = [Scratch::new(dir)?, Scratch::new(self.second.as_deref().unwrap_or(dir))?];
+        let dirs = scratch.each_ref().map(Scratch::path);
+        let disks = dirs.map(|dir| Troubled::new(OsVfs::at(dir)));
+        Engine::create(dirs[0], &CreateOptions { segment_bytes: SEGMENT, ..at_full_size() })?;
         let mut row = Row { mode, trouble, ..Row::default() };
         if let Some(mode) = mode {
-            let mirror = Mirror {
-                patience: Duration::from_millis(self.patience),
-                ..Mirror::new(dirs[1].path(), mode)
-            };
+            let mirror =
+                Mirror { patience: Duration::from_millis(self.patience), ..Mirror::new(dirs[1], mode) };
             let (sides, options) = (disks.clone(), Options { mirror: Some(mirror), ..Options::default() });
             let (engine, _) = Engine::open_mirrored_in(move |side| sides[side].clone(), options)?;
             self.load(&engine, &disks[usize::from(self.trouble_second)], &mut row)?;

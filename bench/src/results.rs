@@ -214,7 +214,7 @@ mod tests {
         let path = dir.path().join("results");
         write(&path, &[Case::new(dir.path(), ["w", "w"], 1.0, series.unwrap()).unwrap()]).unwrap();
         let case = &read(&path).unwrap()[0];
-        assert_eq!(case.ratio(["a", "b"], THROUGHPUT).unwrap().to_string(), "0.50 (0.50 to 0.50)");
+        assert_eq!(case.ratio(["a", "b"], THROUGHPUT).unwrap().to_string(), "0.50");
         assert!(case.ratio(["a", "b"], P99).is_none() && case.ratio(["a", "d"], THROUGHPUT).is_none());
     }
 }

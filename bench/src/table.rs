@@ -68,8 +68,14 @@ mod tests {
 
     #[test]
     fn cells_are_formatted_by_type() {
-        let row = serde_json::json!({ "a": "x", "b": { "c": 1.26 }, "d": Estimate::of(&[2.0]) });
-        let table = render(&[("A", "a", TEXT), ("C", "b/c", 1), ("D", "d", 1), ("E", "e", 0)], [row]);
-        assert_eq!(table, "| A | C | D | E |\n|---|---:|---:|---:|\n| x | 1.3 | 2.0 (2.0 to 2.0) | - |");
+        let row = serde_json::json!({ "a": "x", "b": { "c": 1.26 }, "d": [Estimate::of(&[1.0, 3.0]), Estimate::of(&[2.0])] });
+        let table = render(
+            &[("A", "a", TEXT), ("C", "b/c", 1), ("D", "d/0", 1), ("E", "d/1", 1), ("F", "f", 0)],
+            [row],
+        );
+        assert_eq!(
+            table,
+            "| A | C | D | E | F |\n|---|---:|---:|---:|---:|\n| x | 1.3 | 2.0 (1.0 to 3.0) | 2.0 | - |"
+        );
     }
 }

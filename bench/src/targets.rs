@@ -8,6 +8,7 @@ pub(crate) mod many_groups;
 mod measure;
 pub(crate) mod new_store;
 mod parts;
+mod places;
 pub(crate) mod rows;
 mod setup;
 pub(crate) mod summary;
@@ -22,7 +23,8 @@ use seawall_bench::results::{self, Case};
 use seawall_bench::table::note;
 
 use crate::engines::EARLIER;
-use crate::volume::{self, FileSystem, Volume};
+use crate::volume::{self, FileSystem};
+use places::Places;
 use rows::{DEFAULT_PARTS, Kind, Part, Row};
 use setup::Programs;
 
@@ -35,7 +37,7 @@ pub(crate) struct Args {
     /// or up to 10 GiB for the part `catch-up`.
     #[arg(long, value_delimiter = ',')]
     volumes: Vec<FileSystem>,
-    /// Measure in each of these directories, which should be on different file systems [default: `--dir`].
+    /// Measure in each of these directories, such as one on each disk [default: `--dir`].
     #[arg(long, value_delimiter = ',', value_name = "DIR")]
     on: Vec<PathBuf>,
     /// Groups of rows to run, separated by commas [default: life,cluster,node].
@@ -121,28 +123,26 @@ impl Args {
         if !self.volumes.is_empty() {
             volume::check_root()?;
         }
+        let mut dirs = self.on.clone();
+        dirs.extend((dirs.is_empty() && self.volumes.is_empty()).then(|| dir.to_owned()));
+        let mut places = Places::in_dirs(&dirs)?;
         let (mut cases, mut failed) = (Vec::new(), Vec::new());
         if let Some(keep) = &self.keep {
             std::fs::create_dir_all(keep).with_context(|| format!("creating {}", keep.display()))?;
             cases = read(keep)?;
-        }
-        let mut dirs = self.on.clone();
-        dirs.extend((dirs.is_empty() && self.volumes.is_empty()).then(|| dir.to_owned()));
-        for dir in &dirs {
-            ensure!(dir.is_dir(), "{} is not a directory", dir.display());
         }
         let programs = Programs::new(&rows, self.programs.as_deref(), self.earlier.as_deref())?;
         for row in rows.iter_mut().filter(|row| row.takes_earlier_build()) {
             row.engines.extend(programs.host(row.kind, EARLIER).is_ok().then_some(EARLIER));
         }
         let gib = rows.iter().map(Row::volume_gib).max().unwrap_or_default();
-        let volumes =
-            self.volumes.iter().map(|kind| Volume::make(dir, *kind, gib)).collect::<Result<Vec<_>, _>>()?;
-        dirs.extend(volumes.iter().map(|volume| volume.path().to_owned()));
-        for (row, dir) in rows.iter().flat_map(|row| dirs.iter().map(move |dir| (row, dir))) {
+        places.make_volumes(dir, &self.volumes, gib)?;
+        let list = places.list()?;
+        for (row, place) in rows.iter().flat_map(|row| list.iter().map(move |place| (row, place))) {
             let begun = Instant::now();
-            match measure::case(row, dir, &programs) {
+            match measure::case(row, &place.dir, &programs) {
                 Ok(mut case) => {
+                    case.environment.directory.clone_from(&place.label);
                     eprintln!("{} on {} took {:.0?}", row.name, case.environment.volume(), begun.elapsed());
                     let commit = self.earlier_commit.clone().filter(|_| row.engines.contains(&EARLIER));
                     case.versions.extend(commit.map(|commit| (EARLIER.into(), commit)));
@@ -153,7 +153,8 @@ impl Args {
                     }
                 }
                 Err(e) => {
-                    eprintln!("{} in {}: {e:#}", row.name, dir.display());
+                    eprintln!("{} in {}: {e:#}", row.name, place.name.display());
+                    place.lack_of_space(row).iter().for_each(|advice| eprintln!("{advice}"));
                     failed.push(row.name.clone());
                 }
             }
@@ -178,6 +179,7 @@ impl Args {
 
 /// The results in a directory of `--keep`, which a release may have written.
 fn read(dir: &Path) -> anyhow::Result<Vec<Case>> {
+    ensure!(!dir.is_file(), "{} is a file; name the directory that `--keep` wrote to", dir.display());
     let file = dir.join(FILE);
     if file.exists() { results::read(&file) } else { parts::read(dir) }
 }

@@ -1,7 +1,7 @@
 //! Makes journaled ext4 and xfs volumes on loop devices.
 //!
 //! The images are fully written and use direct I/O, so the underlying file system neither allocates nor caches for them.
-//! The mounts are in a namespace of this process and the images are unlinked, so the kernel frees both when it is killed.
+//! The mounts are in a namespace of this process and a mounted image is unlinked, so the kernel frees both when it is killed.
 
 use std::path::Path;
 use std::process::Command;

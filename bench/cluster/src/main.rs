@@ -18,6 +18,7 @@ use measure::Load;
 use seawall_bench::device::Device;
 use seawall_bench::results::{Case, DEVICE_BYTES, Figures, P50, P99, THROUGHPUT, paired};
 use seawall_bench::saved::{self, ClusterLine};
+use seawall_bench::scratch::Scratch;
 use seawall_bench::table::{Column, Printer, TEXT, note};
 use serde_json::json;
 
@@ -172,26 +173,27 @@ fn measure(arguments: Arguments) -> Result<()> {
         json,
         transfer,
     } = arguments;
-    let (dir, mut all) = (dir.unwrap_or_else(std::env::temp_dir), Vec::new());
+    let scratch = Scratch::new(&dir.unwrap_or_else(std::env::temp_dir))?;
+    let (dir, mut all) = (scratch.path(), Vec::new());
     let seconds = seconds.unwrap_or(f64::from(milliseconds) / 1e3);
     let alone = Load { clients: 1, bytes, seconds, timeline: None };
     if timeline {
-        return timelines(alone, rounds, &dir);
+        return timelines(alone, rounds, dir);
     }
     if let Some(count) = groups {
         return match store.as_deref() {
-            None if busy => groups::throughput::compare(&frameworks, count, rounds, bytes, &dir),
-            None => groups::compare(&frameworks, count, &dir),
+            None if busy => groups::throughput::compare(&frameworks, count, rounds, bytes, dir),
+            None => groups::compare(&frameworks, count, dir),
             Some(mode @ ("plain" | "supervised")) => {
-                groups::once(&frameworks[0], mode == "supervised", count, &dir)
+                groups::once(&frameworks[0], mode == "supervised", count, dir)
             }
             Some(_) => anyhow::bail!("with --groups, --once takes plain or supervised"),
         };
     }
     if let Some(store) = store {
         let figures = match transfer {
-            Some(mib) => transfer::once(&store, mib.into(), &dir)?,
-            None => once(&frameworks[0], &store, Load { clients: clients[0], ..alone }, &dir)?,
+            Some(mib) => transfer::once(&store, mib.into(), dir)?,
+            None => once(&frameworks[0], &store, Load { clients: clients[0], ..alone }, dir)?,
         };
         return Ok(note(false, &serde_json::to_string(&figures)?)?);
     }
@@ -200,7 +202,7 @@ fn measure(arguments: Arguments) -> Result<()> {
     for framework in frameworks.iter().filter(|framework| !json || *framework == "openraft") {
         for &clients in &clients {
             let load = Load { clients, ..alone };
-            let case = compare(framework, load, rounds, &dir)?;
+            let case = compare(framework, load, rounds, dir)?;
             match &printer {
                 Some(printer) => print(&case, printer)?,
                 None => lines.extend(json::lines(&case, load)?),

@@ -11,6 +11,7 @@ use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use seawall_bench::device::Device;
 use seawall_bench::reopen::{Answer, Cost, Request};
 use seawall_bench::results::{FLUSHES, Figures, MEMORY_MIB, Series, THROUGHPUT, TIME, figures, paired};
+use seawall_bench::scratch::Scratch;
 
 use super::measure::Host;
 use super::rows::{COPY, Row};
@@ -75,7 +76,7 @@ pub(super) fn open(row: &Row, hosts: &[Host<'_>], dir: &Path, mib: u64) -> anyho
 /// Imports random bytes into a new store with the `seawall` command, or copies them with `dd`. The source is in the system's
 /// temporary directory, and in the page cache if it fits.
 pub(super) fn import(row: &Row, seawall: &Path, dir: &Path, mib: u64) -> anyhow::Result<Vec<Series>> {
-    let source = tempfile::tempdir()?;
+    let source = Scratch::new(&std::env::temp_dir())?;
     let export = source.path().join("export");
     write_export(seawall, source.path(), mib, &export)?;
     paired(row.rounds, &row.engines, |at| {

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use seawall_bench::device::{Device, disk_kib};
 use seawall_bench::drive::Limit;
 use seawall_bench::life::PAYLOAD_BYTES;
@@ -101,12 +101,14 @@ fn life((executable, engine): &Host<'_>, dir: &Path, life: Life, time: Duration)
         ["--engine", engine, "--workload", life.workload.name, "--retain", &life.retain.to_string()];
     let (mut served, ()) = Home::new(executable, dir, &arguments)?.serve("life", None)?;
     throttle.iter().try_for_each(|throttle| throttle.add(served.id()))?;
-    let limit =
-        life.bytes.map_or(Limit::Time(time), |bytes| Limit::Batches(bytes / life.workload.batch_bytes()));
+    let batches = life.bytes.map(|bytes| bytes / life.workload.batch_bytes());
+    let limit = batches.map_or(Limit::Time(time), Limit::Batches);
     let before = Device::synced(dir)?.bytes;
     let neighbour = life.neighbour.then(|| Neighbour::start(dir));
     let mut all: Figures = served.ask(&limit)?;
     let foreign = neighbour.map_or(Ok(0), Neighbour::stop).context("the neighbour failed")?;
+    let is_whole = |batches| all[PAYLOAD_BYTES] >= (batches * life.workload.batch_bytes()) as f64;
+    ensure!(batches.is_none_or(is_whole), "{engine} had no space for the whole load");
     // The store is still open, so closing it does not count.
     let written = Device::synced(dir)?.bytes - before - foreign as f64;
     all.extend(figures([(DEVICE_BYTES, written / all[PAYLOAD_BYTES])]));

@@ -123,6 +123,15 @@ impl Row {
         DEFAULT_PARTS.contains(&self.part)
     }
 
+    /// Whether its size is fixed, so that `seconds` does not apply.
+    pub(crate) fn has_fixed_size(&self) -> bool {
+        match self.kind {
+            Kind::Life(life) => life.bytes.is_some(),
+            Kind::Steady { .. } | Kind::Idle | Kind::Cluster { .. } | Kind::Node { .. } => false,
+            _ => true,
+        }
+    }
+
     /// The size of the volume that it needs.
     pub(crate) fn volume_gib(&self) -> u64 {
         match self.kind {

@@ -86,27 +86,33 @@ pub(crate) fn headline(cases: &[Case]) -> String {
         };
         Some(json!([own[0].title, peer, cell(THROUGHPUT), cell(P99)]))
     };
-    let volumes = Vec::from_iter(volumes(cases)).join(", ");
-    let [throughput, p99] = ["Throughput", "p99 latency"].map(|figure| format!("{figure} ({volumes})"));
+    let [throughput, p99] = figure_headings(cases);
     let columns =
         [("Workload", "0", TEXT), ("Compared with", "1", TEXT), (&throughput, "2", 2), (&p99, "3", 2)];
     render(&columns, QUOTED.into_iter().filter_map(row))
 }
 
-/// A table of seawall's throughput as a ratio to the raw baseline, for the rows that are not paced.
+/// A table of seawall's throughput and p99 as ratios to the raw baseline, for the rows that are not paced.
 pub(crate) fn against_raw(cases: &[Case]) -> String {
     let mut titles: Vec<_> = cases.iter().filter(|case| case.name != PACED).map(|case| &case.title).collect();
     titles.dedup();
     let row = |title: &String| {
-        let ratio = |case: &Case| {
-            let (_, ratio) = *ranked(case, THROUGHPUT, RAW).first()?;
-            Some(format!("{:.2}", ratio.median))
+        let cell = |figure| {
+            let ratio = |case: &Case| Some(format!("{:.2}", ranked(case, figure, RAW).first()?.1.median));
+            let ratios: Option<Vec<_>> =
+                cases.iter().filter(|case| case.title == *title).map(ratio).collect();
+            ratios.map(|ratios| ratios.join(", "))
         };
-        let ratios: Option<Vec<_>> = cases.iter().filter(|case| case.title == *title).map(ratio).collect();
-        json!([title, ratios.map(|ratios| ratios.join(", "))])
+        json!([title, cell(THROUGHPUT), cell(P99)])
     };
-    let throughput = format!("Throughput ({})", Vec::from_iter(volumes(cases)).join(", "));
-    render(&[("Workload", "0", TEXT), (&throughput, "1", 2)], titles.into_iter().map(row))
+    let [throughput, p99] = figure_headings(cases);
+    render(&[("Workload", "0", TEXT), (&throughput, "1", 2), (&p99, "2", 2)], titles.into_iter().map(row))
+}
+
+/// The headings of the columns that have the throughput and the p99 of each volume.
+fn figure_headings(cases: &[Case]) -> [String; 2] {
+    let volumes = Vec::from_iter(volumes(cases)).join(", ");
+    ["Throughput", "p99 latency"].map(|figure| format!("{figure} ({volumes})"))
 }
 
 /// The throughput of seawall and of the peer's best configuration, for the README's chart.
@@ -157,7 +163,7 @@ mod tests {
         };
         let paced = case(PACED, "xfs", THROUGHPUT, &[("seawall", &[1.0]), (RAW, &[1.0])]);
         let table = against_raw(&[load("ext4", &[4.0]), load("xfs", &[12.0]), paced]);
-        assert!(table.ends_with("---:|\n| load-4k | 1.50, 0.50 |"), "{table}");
+        assert!(table.ends_with("---:|\n| load-4k | 1.50, 0.50 | - |"), "{table}");
     }
 
     #[test]

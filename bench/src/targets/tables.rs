@@ -10,7 +10,7 @@ use seawall_bench::table::{Column, TEXT, render};
 use serde_json::{Value, json};
 
 use super::many_groups;
-use super::rows::SUPERVISED;
+use super::rows::{self, SUPERVISED};
 use crate::engines::EARLIER;
 
 /// A table shows those of these columns for which it has a value.
@@ -71,7 +71,12 @@ pub(crate) fn conditions(cases: &[Case]) -> String {
 
 /// The name and the length of each workload.
 pub(crate) fn workloads(cases: &[Case]) -> String {
-    let row = |case: &Case| json!({ "title": case.title, "name": format!("`{}`", case.name), "seconds": case.seconds, "rounds": case.rounds() });
+    let known = rows::all();
+    let row = |case: &Case| {
+        let is_fixed = known.iter().any(|row| row.name == case.name && row.has_fixed_size());
+        let (name, seconds) = (format!("`{}`", case.name), (!is_fixed).then_some(case.seconds));
+        json!({ "title": case.title, "name": name, "seconds": seconds, "rounds": case.rounds() })
+    };
     let mut rows: Vec<_> = cases.iter().map(row).collect();
     rows.dedup();
     render(

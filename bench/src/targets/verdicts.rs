@@ -1,6 +1,7 @@
 //! The performance targets, and whether a run meets them.
 //!
 //! The median decides. A verdict is marked as within noise if the confidence interval also allows the opposite one.
+//! One round has no interval, and its verdict says so.
 
 use std::fmt;
 
@@ -95,6 +96,8 @@ impl Target {
         };
         let allows = |value| if self.is_lower() { value >= self.bound } else { value <= self.bound };
         match (allows(median), allows(low) == allows(high)) {
+            (true, _) if case.rounds() == 1 => "met, in one round",
+            (false, _) if case.rounds() == 1 => "**missed**, in one round",
             (true, true) => "met",
             (true, false) => "met, within noise",
             (false, false) => "**missed**, within noise",
@@ -142,8 +145,8 @@ mod tests {
         check(THROUGHPUT, &[9.0, 11.0, 12.0], &[10.0; 3], "met, within noise");
         check(THROUGHPUT, &[8.0, 9.0, 12.0], &[10.0; 3], "**missed**, within noise");
         check(THROUGHPUT, &[10.0, f64::NAN], &[5.0; 2], "not measured");
-        check(P99, &[10.0], &[10.0], "met");
-        check(P99, &[11.0], &[10.0], "**missed**");
+        check(P99, &[10.0], &[10.0], "met, in one round");
+        check(P99, &[11.0], &[10.0], "**missed**, in one round");
     }
 
     #[test]

@@ -1,0 +1,71 @@
+//! The places that `targets` measures in: the directories of `--on` or `--dir`, and the volumes of `--volumes`.
+
+use std::path::{Path, PathBuf};
+
+use nix::sys::statvfs::statvfs;
+use seawall_bench::environment::Environment;
+use seawall_bench::scratch::Scratch;
+
+use super::rows::Row;
+use crate::volume::{FileSystem, Volume};
+
+pub(super) struct Place {
+    /// The directory that the user named, or the volume's mount point.
+    pub(super) name: PathBuf,
+    /// The directory for the stores.
+    pub(super) dir: PathBuf,
+    /// What tells its results from those of another place with the same kind of file system.
+    pub(super) label: Option<String>,
+}
+
+/// Dropping this removes all that was made.
+pub(super) struct Places {
+    dirs: Vec<(PathBuf, Scratch)>,
+    /// They come first, so that they are unmounted before `images` is removed.
+    volumes: Vec<Volume>,
+    images: Option<Scratch>,
+}
+
+impl Places {
+    pub(super) fn in_dirs(dirs: &[PathBuf]) -> anyhow::Result<Self> {
+        let dirs = dirs.iter().map(|dir| Ok((dir.clone(), Scratch::new(dir)?)));
+        Ok(Self { dirs: dirs.collect::<anyhow::Result<_>>()?, volumes: Vec::new(), images: None })
+    }
+
+    /// Adds volumes whose images are in `dir`.
+    pub(super) fn make_volumes(&mut self, dir: &Path, kinds: &[FileSystem], gib: u64) -> anyhow::Result<()> {
+        if !kinds.is_empty() {
+            // This precedes the mount namespace, so that its remover does not keep the volumes mounted.
+            let images = self.images.insert(Scratch::new(dir)?).path();
+            self.volumes =
+                kinds.iter().map(|kind| Volume::make(images, *kind, gib)).collect::<Result<_, _>>()?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn list(&self) -> anyhow::Result<Vec<Place>> {
+        let kind = |dir: &Path| anyhow::Ok(Environment::of(dir)?.volume());
+        let dirs = self.dirs.iter().map(|(_, scratch)| scratch.path());
+        let kinds = dirs.chain(self.volumes.iter().map(Volume::path)).map(kind);
+        let kinds = kinds.collect::<anyhow::Result<Vec<_>>>()?;
+        let dirs = self.dirs.iter().zip(&kinds).map(|((name, scratch), kind)| {
+            let is_ambiguous = kinds.iter().filter(|other| *other == kind).count() > 1;
+            let label = is_ambiguous.then(|| name.display().to_string());
+            Place { name: name.clone(), dir: scratch.path().to_owned(), label }
+        });
+        let volumes = self.volumes.iter().map(Volume::path);
+        Ok(dirs.chain(volumes.map(|dir| Place { name: dir.into(), dir: dir.into(), label: None })).collect())
+    }
+}
+
+impl Place {
+    /// Advice for a row that has failed here, if it may have lacked space.
+    pub(super) fn lack_of_space(&self, row: &Row) -> Option<String> {
+        let stat = statvfs(&self.dir).ok()?;
+        let (free_mib, gib) = ((stat.blocks_available() * stat.fragment_size()) >> 20, row.volume_gib());
+        // A volume of the row's own size has less than that free.
+        (free_mib < gib * 900).then(|| {
+            format!("{} has {free_mib} MiB free; use a directory with {gib} GiB", self.name.display())
+        })
+    }
+}
