@@ -190,11 +190,17 @@ pub fn read(path: &Path) -> anyhow::Result<Vec<Case>> {
     cases.with_context(|| format!("{} is not a results file of `targets --keep`", path.display()))
 }
 
-/// Writes a results file.
+/// Replaces a results file atomically, since it also holds the results of earlier runs.
 pub fn write(path: &Path, cases: &[Case]) -> anyhow::Result<()> {
     let lines = cases.iter().map(|case| Ok(serde_json::to_string(case)? + "\n"));
     let text = lines.collect::<anyhow::Result<String>>()?;
-    std::fs::write(path, text).with_context(|| format!("writing {}", path.display()))
+    let new = path.with_added_extension("new");
+    let replace = || {
+        std::fs::write(&new, text)?;
+        std::fs::File::open(&new)?.sync_all()?;
+        std::fs::rename(&new, path)
+    };
+    replace().with_context(|| format!("writing {}", path.display()))
 }
 
 #[cfg(test)]

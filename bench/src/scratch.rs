@@ -1,6 +1,6 @@
 //! A temporary directory that is removed even if the benchmark is interrupted or killed.
 //!
-//! A shell in its own process group removes it, once it reads a line or the end of a pipe. The benchmark and its later
+//! A shell that ignores signals and has its own process group removes it, once it reads a line or the end of a pipe. The benchmark and its later
 //! children hold the pipe's other end, so after a kill the shell waits until the last of them has stopped writing.
 
 use std::fs::File;
@@ -26,7 +26,10 @@ impl Scratch {
         let dir = dir.with_context(|| format!("creating a directory in {}", parent.display()))?;
         let (reader, writer) = io::pipe()?;
         let mut shell = Command::new("sh");
-        shell.args(["-c", "read -r _; rm -rf -- \"$0\""]).arg(dir.path()).process_group(0);
+        shell
+            .args(["-c", "trap '' HUP INT TERM; read -r _; rm -rf -- \"$0\""])
+            .arg(dir.path())
+            .process_group(0);
         let remover =
             shell.stdin(reader).stdout(Stdio::null()).stderr(Stdio::null()).spawn().context("starting sh")?;
         // `dup` clears close-on-exec.

@@ -58,7 +58,8 @@ pub(crate) struct Args {
     /// Take seawall, seawall-bench-peers, seawall-bench-cluster, seawall-load and seawall-node from here instead of building them.
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
-    /// Save the results in this directory. Results that it has for other rows or file systems are kept.
+    /// Save the results in this directory. They replace those for the same row and kind of file system, and the others are kept.
+    /// To compare two disks with the same kind, name both in one `--on`.
     #[arg(long, value_name = "DIR")]
     keep: Option<PathBuf>,
     /// Measure nothing, and print the results that `--keep` saved in this directory.
@@ -137,7 +138,7 @@ impl Args {
         }
         let gib = rows.iter().map(Row::volume_gib).max().unwrap_or_default();
         places.make_volumes(dir, &self.volumes, gib)?;
-        let list = places.list()?;
+        let list = places.list(&cases)?;
         for (row, place) in rows.iter().flat_map(|row| list.iter().map(move |place| (row, place))) {
             let begun = Instant::now();
             match measure::case(row, &place.dir, &programs) {

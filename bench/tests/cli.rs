@@ -43,9 +43,11 @@ fn two_directories_on_one_kind_of_file_system_keep_their_results() {
         assert!(output.status.success(), "{}", text(&output));
         text(&output)
     };
-    run("targets --rows disk-1-writer --rounds 1 --seconds 0.05 --on a,b --keep kept");
+    run("targets --rows disk-1-writer --rounds 1 --seconds 0.05 --on a,b,a --keep kept");
+    run("targets --rows disk-1-writer --rounds 1 --seconds 0.05 --on ./a/ --keep kept");
     let saved = run("targets --from kept");
-    assert!(saved.contains(" in a | throughput") && saved.contains(" in b | throughput"), "{saved}");
+    let count = |text| saved.matches(text).count();
+    assert_eq!(["/a | throughput", "/b | throughput", "| throughput"].map(count), [1, 1, 2], "{saved}");
     assert!(dirs.iter().all(|dir| entries(dir).is_empty()));
 }
 

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::statvfs::statvfs;
 use seawall_bench::environment::Environment;
+use seawall_bench::results::Case;
 use seawall_bench::scratch::Scratch;
 
 use super::rows::Row;
@@ -28,8 +29,14 @@ pub(super) struct Places {
 
 impl Places {
     pub(super) fn in_dirs(dirs: &[PathBuf]) -> anyhow::Result<Self> {
-        let dirs = dirs.iter().map(|dir| Ok((dir.clone(), Scratch::new(dir)?)));
-        Ok(Self { dirs: dirs.collect::<anyhow::Result<_>>()?, volumes: Vec::new(), images: None })
+        let mut places = Self { dirs: Vec::new(), volumes: Vec::new(), images: None };
+        for dir in dirs {
+            let (scratch, dir) = (Scratch::new(dir)?, dir.canonicalize()?);
+            if places.dirs.iter().all(|(other, _)| *other != dir) {
+                places.dirs.push((dir, scratch));
+            }
+        }
+        Ok(places)
     }
 
     /// Adds volumes whose images are in `dir`.
@@ -43,14 +50,17 @@ impl Places {
         Ok(())
     }
 
-    pub(super) fn list(&self) -> anyhow::Result<Vec<Place>> {
+    /// A directory keeps the label that it has in the `saved` results, so that a rerun replaces them.
+    pub(super) fn list(&self, saved: &[Case]) -> anyhow::Result<Vec<Place>> {
         let kind = |dir: &Path| anyhow::Ok(Environment::of(dir)?.volume());
         let dirs = self.dirs.iter().map(|(_, scratch)| scratch.path());
         let kinds = dirs.chain(self.volumes.iter().map(Volume::path)).map(kind);
         let kinds = kinds.collect::<anyhow::Result<Vec<_>>>()?;
         let dirs = self.dirs.iter().zip(&kinds).map(|((name, scratch), kind)| {
             let is_ambiguous = kinds.iter().filter(|other| *other == kind).count() > 1;
-            let label = is_ambiguous.then(|| name.display().to_string());
+            let label = Some(name.display().to_string());
+            let is_saved = saved.iter().any(|case| case.environment.directory == label);
+            let label = label.filter(|_| is_ambiguous || is_saved);
             Place { name: name.clone(), dir: scratch.path().to_owned(), label }
         });
         let volumes = self.volumes.iter().map(Volume::path);
