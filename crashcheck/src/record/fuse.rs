@@ -32,7 +32,6 @@ use rustix::io::Errno;
 use crate::record::hold;
 use crate::record::power::Power;
 use crate::record::trace_writer::{SharedTrace, TraceWriter, Who};
-use crate::record::writeback::WaitingWrite;
 use crate::sandbox::multi_dir;
 use crate::trace::metadata::MOST_XATTR;
 use crate::trace::recording::Note;
@@ -42,9 +41,11 @@ use crashcheck_console::names;
 mod bad_sectors;
 mod changes;
 pub(crate) mod nodes;
+mod waiting_writes;
 
 use changes::Caller;
 use nodes::{Handle, Node, Nodes};
+use waiting_writes::WaitingWrites;
 
 /// Only this mount changes the directory, so the kernel's caches stay valid.
 const TTL: Duration = Duration::from_secs(3600);
@@ -85,6 +86,7 @@ pub struct Fault {
 pub struct Recorder {
     trace: Arc<SharedTrace>,
     nodes: Arc<Nodes>,
+    waiting_writes: Arc<WaitingWrites>,
     fault: Option<Fault>,
     silence: Arc<Mutex<()>>,
     /// When a file last lost a name.
@@ -104,6 +106,7 @@ impl Recorder {
         Ok(Self {
             trace,
             nodes: Arc::new(Nodes::new(root)?),
+            waiting_writes: Arc::default(),
             fault,
             silence: Arc::default(),
             last_removal: Arc::default(),
@@ -211,11 +214,15 @@ impl Recorder {
         });
     }
 
-    /// Answers a request that waits for stores or is held, so that the serving threads stay free. If no thread starts,
-    /// the dropped reply gives EIO.
+    /// Answers a request that waits for stores or is held, so that the serving threads stay free.
     fn in_own_thread(&self, answer: impl FnOnce(&Self) + Send + 'static) {
         let recorder = self.clone();
-        let _ = thread::Builder::new().name("request".to_owned()).spawn(move || answer(&recorder));
+        if thread::Builder::new().name("request".to_owned()).spawn(move || answer(&recorder)).is_err() {
+            // The dropped reply gives EIO, which is not the program's fault.
+            let reason =
+                "a call failed, because crashcheck could not start a thread: raise the limit on processes";
+            self.trace.lock().gap(String::new(), reason);
+        }
     }
 
     /// Syncs a file or directory for real, and notes it once it returned.
@@ -529,19 +536,17 @@ impl Filesystem for Recorder {
             return;
         }
         let tid = req.pid();
-        let waiting =
-            WaitingWrite { backing_ino: node.backing_ino, range: offset..offset + bytes.len() as u64 };
-        let answer = move |recorder: &Self, bytes: &[u8]| {
-            let done = recorder.write_call(tid, &node, fh, offset, bytes, flags);
-            answer!(reply, done, written => reply.written(written));
-        };
         if !self.trace.writeback.precedes_changes() {
-            return answer(self, bytes);
+            let done = self.write_call(tid, &node, fh, offset, flags, || bytes.into());
+            answer!(reply, done, written => reply.written(written));
+            return;
         }
-        let bytes = bytes.to_vec();
+        let is_cached = flags.0 & nix::libc::O_DIRECT == 0;
+        let ticket = self.waiting_writes.add(req.request_id().0, &node, offset, bytes, is_cached);
         self.in_own_thread(move |recorder| {
-            recorder.trace.writeback.force_before(&waiting);
-            answer(recorder, &bytes);
+            recorder.trace.writeback.force();
+            let done = recorder.write_call(tid, &node, fh, offset, flags, || ticket.take().into());
+            answer!(reply, done, written => reply.written(written));
         });
     }
 

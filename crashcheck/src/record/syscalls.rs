@@ -109,6 +109,10 @@ impl Calls {
         if self.trace.has_server() && SENDS.contains(&thread.call) {
             self.trace.writes(pid, &descriptor(pid, thread.int(0)));
         }
+        if self.awaits_truncation(thread) {
+            self.waiting.push_back(pid);
+            return Ok(Go::Wait);
+        }
         let Some(change) = self.change(thread) else { return Ok(Go::On) };
         if change.is_sync && self.power.as_ref().is_some_and(|power| !power.count()) {
             // The power is off: the thread stays stopped until it is killed.

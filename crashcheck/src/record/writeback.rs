@@ -8,6 +8,9 @@
 //! order. When that release arrives, every store has been recorded. However, `syncfs` may skip files while the queue of
 //! those requests is long, so after a busy round there is another.
 //!
+//! The kernel holds back the pages of a file that is being truncated, and the release then overtakes them. The tracer
+//! therefore lets no `sync` or `syncfs` overlap a truncation.
+//!
 //! Two rules prevent deadlocks:
 //!
 //! - No thread that serves the mount waits for writeback, so those threads are free to receive it.
@@ -17,11 +20,10 @@
 use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io;
-use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Mutex, MutexGuard, OnceLock};
+use std::sync::{Mutex, OnceLock};
 use std::thread::{self, JoinHandle};
 
 use anyhow::Context;
@@ -47,15 +49,7 @@ pub(super) struct Writeback {
     worker: Mutex<Option<Worker>>,
     tid: AtomicU32,
     arrivals: OnceLock<Sender<()>>,
-    writes: Mutex<Vec<WaitingWrite>>,
     traffic: Mutex<Traffic>,
-}
-
-/// A write that waits for writeback. It is already in the page cache, but is not recorded yet.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct WaitingWrite {
-    pub(super) backing_ino: u64,
-    pub(super) range: Range<u64>,
 }
 
 /// The background requests since writeback was last forced.
@@ -133,13 +127,6 @@ impl Writeback {
         }
     }
 
-    /// Like [`force`](Self::force), before a write.
-    pub(super) fn force_before(&self, write: &WaitingWrite) {
-        lock(&self.writes).push(write.clone());
-        self.force();
-        lock(&self.writes).retain(|other| other != write);
-    }
-
     fn run(&self, worker: &Worker) {
         *lock(&self.traffic) = Traffic::default();
         let (mut files, mut retries) = (0, 0);
@@ -159,11 +146,6 @@ impl Writeback {
         let mut traffic = lock(&self.traffic);
         traffic.requests += 1;
         traffic.files.extend(stored);
-    }
-
-    /// The writes that wait for writeback. None of them goes on while the guard is held.
-    pub(super) fn waiting_writes(&self) -> MutexGuard<'_, Vec<WaitingWrite>> {
-        lock(&self.writes)
     }
 
     /// Whether a request comes from the writeback thread.

@@ -163,6 +163,41 @@ fn no_store_is_missed_while_another_process_forces_writeback() {
 }
 
 #[test]
+fn a_store_into_bytes_that_are_being_written_is_kept() {
+    require!("python3");
+    // A second process answers each write by a store, as soon as the page cache has the write.
+    let program = "import time; os.ftruncate(f, 100 * 4096); m = mapped(f); starts = range(0, len(m), 4096); m.read()\n\
+        child = os.fork()\n\
+        if child == 0:\n \
+            for at in starts:\n  \
+                while m[at] != 1: pass\n  \
+                m[at] = 2\n \
+            while True: time.sleep(1)\n\
+        for at in starts: os.pwrite(f, b'\\1', at)\n\
+        while m[starts[-1]] != 2: pass\n\
+        m.flush(); os.kill(child, 9); os.wait()";
+    let (fixture, program) = (fixture(), format!("{PRELUDE}{program}"));
+    fixture.run(&["record", "--dir", "data", "-o", "t", "--", "python3", "-c", &program]).ends(0);
+    let answers: Vec<u8> = fs::read(fixture.path("data/f")).unwrap().into_iter().step_by(4096).collect();
+    assert_eq!(answers, [2; 100]);
+}
+
+#[test]
+fn syncfs_covers_stores_while_another_process_truncates_their_file() {
+    require!("python3");
+    let program = "import ctypes; os.ftruncate(f, 200 * 4096); m = mapped(f); child = os.fork()\n\
+        while child == 0: os.ftruncate(f, len(m))\n\
+        for at in range(0, len(m), 4096): m[at] = 1; ctypes.CDLL(None).syncfs(f)\n\
+        os.kill(child, 9); os.waitpid(child, 0)";
+    let steps = steps(FUSE, program);
+    let syncs = steps.split_inclusive(|op| matches!(op, Op::SyncAll { .. })).zip(0..200);
+    let covered = syncs.filter(|(steps, page)| {
+        steps.iter().any(|op| matches!(op, Op::Write { offset, .. } if *offset == page * 4096))
+    });
+    assert_eq!(covered.count(), 200);
+}
+
+#[test]
 fn syncfs_on_the_parent_covers_the_directory() {
     require!("python3");
     let program = "import ctypes; os.pwrite(f, b'P', 0); ctypes.CDLL(None).syncfs(os.open('.', os.O_RDONLY))";

@@ -25,7 +25,6 @@ use super::nodes::{Handle, Node};
 use crate::lock;
 use crate::record::trace_writer::tree::At;
 use crate::record::trace_writer::{TraceWriter, Who};
-use crate::trace::sparse;
 use crashcheck_console::names;
 
 const SETGID: u32 = 0o2000;
@@ -90,35 +89,25 @@ impl Recorder {
     pub(super) fn store(&self, node: &Node, fh: FileHandle, offset: u64, pages: &[u8]) -> io::Result<u32> {
         self.trace.writeback.saw_mapping(true);
         self.trace.writeback.saw_request(Some(node.backing_ino));
-        let mut pages = Cow::from(pages);
-        // A waiting write is taken out of the pages. It is recorded as its own step, and not before this one.
-        let waiting = self.trace.writeback.waiting_writes();
-        for write in waiting.iter().filter(|it| it.backing_ino == node.backing_ino).map(|it| &it.range) {
-            let within = |at: u64| {
-                usize::try_from(at.saturating_sub(offset)).map_or(pages.len(), |at| at.min(pages.len()))
-            };
-            let part = within(write.start)..within(write.end);
-            if !part.is_empty() {
-                let old = &mut pages.to_mut()[part];
-                let have = sparse::read_at(&node.open(0)?, old, write.start.max(offset))?;
-                old[have..].fill(0);
-            }
-        }
         // The thread that triggers writeback need not be the one that stored into the page.
-        self.write_at(0, node, fh, offset, &pages, "store")
+        self.write_at(0, node, fh, offset, "store", || {
+            let mut pages = pages.to_vec();
+            self.waiting_writes.reconcile(node, offset, &mut pages)?;
+            Ok(pages.into())
+        })
     }
 
     /// Carries out a write of the program.
-    pub(super) fn write_call(
+    pub(super) fn write_call<'b>(
         &self,
         tid: u32,
         node: &Node,
         fh: FileHandle,
         offset: u64,
-        bytes: &[u8],
         flags: OpenFlags,
+        bytes: impl FnOnce() -> Cow<'b, [u8]>,
     ) -> io::Result<u32> {
-        let written = self.write_at(tid, node, fh, offset, bytes, "write")?;
+        let written = self.write_at(tid, node, fh, offset, "write", || Ok(bytes()))?;
         // The kernel sets this bit for `O_SYNC` and for the flags of a single call too.
         if flags.0 & nix::libc::O_DSYNC != 0 {
             self.trace.lock().expect_write_sync(tid, node.backing_ino, offset..offset + u64::from(written));
@@ -126,19 +115,21 @@ impl Recorder {
         Ok(written)
     }
 
-    fn write_at(
+    /// Writes and records what `bytes` returns, which is called under the trace lock.
+    fn write_at<'b>(
         &self,
         tid: u32,
         node: &Node,
         fh: FileHandle,
         offset: u64,
-        bytes: &[u8],
         call: &'static str,
+        bytes: impl FnOnce() -> io::Result<Cow<'b, [u8]>>,
     ) -> io::Result<u32> {
         let handle = self.nodes.handle(fh)?;
         let Handle::File(file) = &*handle else { return Err(Errno::ISDIR.into()) };
         self.admit()?;
         let (mut writer, who) = self.lock_for(call, tid);
+        let bytes = &*bytes()?;
         let bytes = match self.meet(call) {
             None => bytes,
             Some(0) => &bytes[..bytes.len().div_ceil(2)],

@@ -71,6 +71,11 @@ impl Change {
         Self { call: "", entered: 0, is_exclusive: false, is_sync: false, note: Box::new(note) }
     }
 
+    /// A call that is no step, but that other changes must wait for.
+    pub(super) fn exclusive() -> Self {
+        Self::new("", |_, _, _, _| ())
+    }
+
     /// A call that becomes a step only if the mount refuses it.
     pub(super) fn across_mounts(
         call: &'static str,

@@ -13,6 +13,7 @@ use super::thread::{Open, Thread, descriptor};
 use super::{Calls, Change, device};
 use crate::advice;
 use crate::record::hold::SENDS;
+use crate::record::ptrace::Stops;
 use crate::record::trace_writer::{TraceWriter, Who};
 
 impl Calls {
@@ -59,9 +60,15 @@ impl Calls {
             // The other calls truncate a file, which discards its dirty pages.
             _ => {
                 writeback.force();
-                None
+                writeback.is_needed().then(Change::exclusive)
             }
         }
+    }
+
+    /// Whether a call must wait for the truncation in progress, which holds back the stores that the call covers.
+    pub(super) fn awaits_truncation(&self, thread: Thread) -> bool {
+        let is_truncating = self.stops == Stops::Syncs && self.changing.is_some();
+        is_truncating && matches!(thread.call, libc::SYS_sync | libc::SYS_syncfs)
     }
 
     fn opening_with_fuse(&self, thread: Thread, flags: i32) -> Option<Change> {
