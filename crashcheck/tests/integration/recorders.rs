@@ -185,16 +185,16 @@ fn a_store_into_bytes_that_are_being_written_is_kept() {
 #[test]
 fn syncfs_covers_stores_while_another_process_truncates_their_file() {
     require!("python3");
-    let program = "import ctypes; os.ftruncate(f, 200 * 4096); m = mapped(f); child = os.fork()\n\
+    let program = "import ctypes; os.ftruncate(f, 1000 * 4096); m = mapped(f); child = os.fork()\n\
         while child == 0: os.ftruncate(f, len(m))\n\
         for at in range(0, len(m), 4096): m[at] = 1; ctypes.CDLL(None).syncfs(f)\n\
         os.kill(child, 9); os.waitpid(child, 0)";
     let steps = steps(FUSE, program);
-    let syncs = steps.split_inclusive(|op| matches!(op, Op::SyncAll { .. })).zip(0..200);
+    let syncs = steps.split_inclusive(|op| matches!(op, Op::SyncAll { .. })).zip(0..1000);
     let covered = syncs.filter(|(steps, page)| {
         steps.iter().any(|op| matches!(op, Op::Write { offset, .. } if *offset == page * 4096))
     });
-    assert_eq!(covered.count(), 200);
+    assert_eq!(covered.count(), 1000);
 }
 
 #[test]
