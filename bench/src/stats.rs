@@ -34,7 +34,7 @@ pub fn median(values: &[f64]) -> f64 {
 impl fmt::Display for Estimate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (Self { median, low, high }, digits) = (self, f.precision().unwrap_or(2));
-        if low == high {
+        if low >= high {
             return write!(f, "{median:.digits$}");
         }
         write!(f, "{median:.digits$} ({low:.digits$} to {high:.digits$})")
