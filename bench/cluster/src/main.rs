@@ -174,7 +174,8 @@ fn measure(arguments: Arguments) -> Result<()> {
         transfer,
     } = arguments;
     let scratch = Scratch::new(&dir.unwrap_or_else(std::env::temp_dir))?;
-    let (dir, mut all) = (scratch.path(), Vec::new());
+    let dir = scratch.path();
+    let mut all = Vec::new();
     let seconds = seconds.unwrap_or(f64::from(milliseconds) / 1e3);
     let alone = Load { clients: 1, bytes, seconds, timeline: None };
     if timeline {

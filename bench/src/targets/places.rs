@@ -31,7 +31,8 @@ impl Places {
     pub(super) fn in_dirs(dirs: &[PathBuf]) -> anyhow::Result<Self> {
         let mut places = Self { dirs: Vec::new(), volumes: Vec::new(), images: None };
         for dir in dirs {
-            let (scratch, dir) = (Scratch::new(dir)?, dir.canonicalize()?);
+            let scratch = Scratch::new(dir)?;
+            let dir = dir.canonicalize()?;
             if places.dirs.iter().all(|(other, _)| *other != dir) {
                 places.dirs.push((dir, scratch));
             }
@@ -72,8 +73,9 @@ impl Place {
     /// Advice for a row that has failed here, if it may have lacked space.
     pub(super) fn lack_of_space(&self, row: &Row) -> Option<String> {
         let stat = statvfs(&self.dir).ok()?;
-        let (free_mib, gib) = ((stat.blocks_available() * stat.fragment_size()) >> 20, row.volume_gib());
-        // A volume of the row's own size has less than that free.
+        let free_mib = (stat.blocks_available() * stat.fragment_size()) >> 20;
+        let gib = row.volume_gib();
+        // 900 and not 1,024, because a file system of that size uses some of it for itself.
         (free_mib < gib * 900).then(|| {
             format!("{} has {free_mib} MiB free; use a directory with {gib} GiB", self.name.display())
         })

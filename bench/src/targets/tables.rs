@@ -74,7 +74,8 @@ pub(crate) fn workloads(cases: &[Case]) -> String {
     let known = rows::all();
     let row = |case: &Case| {
         let is_fixed = known.iter().any(|row| row.name == case.name && row.has_fixed_size());
-        let (name, seconds) = (format!("`{}`", case.name), (!is_fixed).then_some(case.seconds));
+        let name = format!("`{}`", case.name);
+        let seconds = (!is_fixed).then_some(case.seconds);
         json!({ "title": case.title, "name": name, "seconds": seconds, "rounds": case.rounds() })
     };
     let mut rows: Vec<_> = cases.iter().map(row).collect();

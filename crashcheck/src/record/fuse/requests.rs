@@ -164,7 +164,8 @@ impl Filesystem for Recorder {
         _contexts: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let (name, target) = (name.to_owned(), target.to_owned());
+        let name = name.to_owned();
+        let target = target.to_owned();
         self.after_stores(req, move |recorder, caller| {
             let make = |dir: &Node| rustix::fs::symlinkat(&target, &dir.fd, &name);
             let made = recorder.make(caller, "symlink", (parent, &name), None, make, |writer, who, at, _| {
@@ -185,7 +186,8 @@ impl Filesystem for Recorder {
         _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        let (name, newname) = (name.to_owned(), newname.to_owned());
+        let name = name.to_owned();
+        let newname = newname.to_owned();
         self.after_stores(req, move |recorder, caller| {
             let done = recorder.move_name(caller, (parent, &name), (newparent, &newname), flags);
             answer!(reply, done, _done => reply.ok());

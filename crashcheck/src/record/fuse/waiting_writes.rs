@@ -57,7 +57,8 @@ impl WaitingWrites {
                 continue;
             }
             let part = |from: u64| (start - from) as usize..(end - from) as usize;
-            let (stored, written) = (&mut pages[part(offset)], &mut write.bytes[part(write.offset)]);
+            let stored = &mut pages[part(offset)];
+            let written = &mut write.bytes[part(write.offset)];
             if stored == written {
                 let have = sparse::read_at(&node.open(0)?, stored, start)?;
                 stored[have..].fill(0);

@@ -65,7 +65,8 @@ impl Walker {
     pub fn site(&self, tid: u32) -> u32 {
         let micros = self.timeout_micros.load(Ordering::Relaxed);
         let (answer, answered) = channel();
-        let (answer, begun) = (Arc::new(answer), Instant::now());
+        let answer = Arc::new(answer);
+        let begun = Instant::now();
         if self.asks.send(UnwindRequest { tid, answer: Arc::downgrade(&answer) }).is_err() {
             return 0;
         }
