@@ -210,6 +210,7 @@ layout! {
 impl EntryRef {
     /// Decodes a row of the entry table.
     #[must_use]
+    #[inline]
     pub fn decode(raw: &[u8; ENTRY_LEN]) -> Self {
         Self::take(&mut &raw[..]).expect("any bytes are valid here")
     }

@@ -206,7 +206,7 @@ impl RawEngine {
             let mut runs = runs.into_iter();
             while let Some((mut indexes, mut source)) = runs.next() {
                 while let Some(index) = indexes.next().map(Index) {
-                    let flow = match source.view(compressor, &mut buffers) {
+                    let flow = match source.payload(compressor, &mut buffers) {
                         Err(Error::Damaged { .. }) => {
                             let Entry { id, leader, kind, data } = cursor.read_again(index)?;
                             if each(EntryView { id, leader, kind, data: &data }).is_break() {
@@ -216,7 +216,11 @@ impl RawEngine {
                             cursor.rest.start = index.next();
                             continue 'round;
                         }
-                        view => each(view?),
+                        Err(e) => return Err(e),
+                        Ok((kind, data)) => {
+                            let (id, leader) = source.name();
+                            each(EntryView { id, leader, kind, data })
+                        }
                     };
                     if flow.is_break() {
                         return Ok(());

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use seawall_format::control::Group;
 use seawall_format::record::Record;
-use seawall_format::types::{Entry, EntryView, GroupId, Index, LeaderTag, LogId, Position, Term};
+use seawall_format::types::{Entry, EntryKind, GroupId, Index, LeaderTag, LogId, Position, Term};
 
 use super::Shared;
 use super::compression::Compressor;
@@ -36,6 +36,7 @@ pub(super) enum EntrySource {
 }
 
 impl EntrySource {
+    #[inline]
     pub(super) fn name(&self) -> (LogId, LeaderTag) {
         match self {
             EntrySource::Memory(entry) => (entry.id, entry.leader),
@@ -65,13 +66,15 @@ impl EntrySource {
         })
     }
 
-    /// Borrows the entry. Its payload may be in one of the buffers.
+    /// Borrows the entry's payload, which may be in one of the buffers.
+    ///
+    /// The caller adds the entry's name. Moving that into and out of a `Result` would slow down a scan.
     #[inline(always)]
-    pub(super) fn view<'a>(
+    pub(super) fn payload<'a>(
         &'a self,
         compressor: &Compressor,
         buffers: &'a mut Buffers,
-    ) -> Result<EntryView<'a>> {
+    ) -> Result<(EntryKind, &'a [u8])> {
         let (kind, mut data) = match self {
             EntrySource::Memory(entry) => (entry.kind, &*entry.data),
             EntrySource::Disk(reader, location) => reader.read_ahead(location, &mut buffers.ahead)?,
@@ -79,15 +82,15 @@ impl EntrySource {
         if let Some(codec) = compressor.codec().filter(|codec| codec.marks(data)) {
             data = codec.open(data, &mut buffers.decoded).ok_or_else(|| self.undecodable())?;
         }
-        let (id, leader) = self.name();
-        Ok(EntryView { id, leader, kind, data })
+        Ok((kind, data))
     }
 
     /// Like [`EntrySource::read`], with read-ahead for sequential access.
     #[inline]
     pub(super) fn take(&self, compressor: &Compressor, buffers: &mut Buffers) -> Result<Entry> {
         let EntrySource::Disk(..) = self else { return self.read(compressor) };
-        let EntryView { id, leader, kind, data } = self.view(compressor, buffers)?;
+        let (kind, data) = self.payload(compressor, buffers)?;
+        let (id, leader) = self.name();
         Ok(Entry { id, leader, kind, data: data.into() })
     }
 
