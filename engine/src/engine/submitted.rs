@@ -123,7 +123,7 @@ pub(super) struct Buffers {
 impl Buffers {
     #[inline]
     pub(super) fn new(shared: &Shared, range: &Range<Index>) -> Self {
-        let mut ahead = ReadBuffers::for_application(&shared.segments.cache);
+        let mut ahead = ReadBuffers::for_application(&shared.segments.cache, range.end);
         // With two entries, the first has been read before the other could be announced.
         if range.end.0.saturating_sub(range.start.0) > 2 {
             ahead.watch_for_misses();

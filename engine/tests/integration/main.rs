@@ -33,6 +33,7 @@ mod other_pasts;
 mod overwritten;
 mod pool;
 mod prefetch;
+mod read_ahead;
 mod reads;
 mod recorded_metrics;
 mod replacement;

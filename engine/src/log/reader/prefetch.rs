@@ -6,7 +6,8 @@
 
 use std::ops::Range;
 
-use super::{Block, ReadBuffers, SegmentReader};
+use super::SegmentReader;
+use super::buffers::{Block, ReadBuffers};
 use crate::state::index::Location;
 use crate::types::error::Result;
 use crate::vfs::{File, PAGE, resize_for_read};
@@ -75,7 +76,7 @@ impl ReadBuffers {
         for (reader, location) in upcoming.take(MAX_ENTRIES) {
             let place = match location {
                 Location::Active(_, at) => Ok(at),
-                Location::Sealed(_, _, n) => reader.table_ahead(n, self),
+                Location::Sealed(name, _, n) => reader.table_ahead(&name, n, self),
             };
             let Some(at) = place.ok().filter(|at| u64::from(at.len) <= left) else { break };
             let start = u64::from(at.offset);

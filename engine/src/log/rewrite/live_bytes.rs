@@ -44,7 +44,8 @@ impl Merger {
         let (mut weight, mut heaviest, mut ahead) = (0, 0, ReadBuffers::default());
         for run in self.live_runs(source)? {
             for n in 0..run.count {
-                let at = source.reader.table_ahead(run.start + n, &mut ahead).map_err(source.unreadable())?;
+                let at = source.reader.table_ahead(&run.name.at(n), run.start + n, &mut ahead);
+                let at = at.map_err(source.unreadable())?;
                 // A corrupt row is detected later, when its entry is read.
                 let len = if at.end() <= source.trailer.cut.into() { u64::from(at.len) } else { 0 };
                 let own = len + ENTRY_WEIGHT + if n == 0 { RUN_WEIGHT } else { 0 };
