@@ -276,9 +276,7 @@ impl RawStore {
         if index > g.last.index {
             return Err(Error::PastEnd { group, index, last: g.last.index });
         }
-        let what = "an entry is missing from the index";
-        let damaged = || Error::Damaged { file: self.newest.path.clone(), offset: 0, what };
-        self.index.locate(group, index).ok_or_else(damaged)
+        self.index.locate(group, index).ok_or_else(Error::entry_in_no_segment)
     }
 
     pub(crate) fn read(&self, group: GroupId, range: Range<Index>, max_bytes: u64) -> Result<Vec<Entry>> {

@@ -190,7 +190,7 @@ impl StoredLog<'_> {
         match self.index.locate(*group, *range.start()) {
             Some(location @ Location::Sealed(_, segment, _)) => Ok((segment, location)),
             Some(location) => Ok((newest, location)),
-            None => Err(damaged(newest, 0, "an entry is missing from the index")),
+            None => Err(Error::entry_in_no_segment()),
         }
     }
 }

@@ -627,6 +627,13 @@ fn wrong_identity((cluster, node): (u64, u64), found: &Identity) -> String {
 }
 
 impl Error {
+    /// For an entry within a log's bounds that no segment lists. Its segment is unknown, and naming another could make an operator
+    /// replace an intact file.
+    pub(crate) fn entry_in_no_segment() -> Self {
+        let what = "an entry's segment is missing or corrupt, and `seawall verify` shows which";
+        Self::Damaged { file: "the log".into(), offset: 0, what }
+    }
+
     pub(crate) fn io(doing: &'static str, path: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| {

@@ -102,3 +102,12 @@ fn verify_fails_if_a_segment_is_missing() {
         "the store has lost entries 1 to 6 of group 1; 0000000000000003.seg is missing"
     );
 }
+
+#[test]
+fn a_read_of_a_missing_segment_blames_no_other() {
+    let vfs = &stores()[2];
+    vfs.remove(&locate(&vfs.image(), &Log::random(100).entry(3).data).0).unwrap();
+    let (store, _) = Store::open_read_only_in(vfs.clone()).unwrap();
+    let read = store.read(G, Index(3)..Index(4), 0);
+    assert!(matches!(&read, Err(seawall::Error::Damaged { file, .. }) if file == "the log"), "{read:?}");
+}
