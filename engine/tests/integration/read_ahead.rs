@@ -19,22 +19,22 @@ fn groups() -> impl Iterator<Item = GroupId> {
     (100..100 + GROUPS).map(GroupId)
 }
 
-/// A sealed segment with two frames, each of which has two entries of every group. A long entry of `G` follows them.
+/// A sealed segment with two frames, each of which has two entries of every group. A long, compacted entry of `G` follows each.
 fn filled() -> (MemVfs, Engine<MemVfs>) {
     let (vfs, engine) = with_group(&segments_of(4 << 20), without_threads());
     groups().for_each(|group| engine.create_group(group).unwrap());
-    for indexes in [1..=2, 3..=4] {
+    for round in 1..=2 {
         let mut batch = WriteBatch::new();
         for group in groups() {
-            for entry in LOG.of(group).entries(indexes.clone()) {
+            for entry in LOG.of(group).entries([2 * round - 1, 2 * round]) {
                 batch.append(group, entry);
             }
         }
         durably(&engine, &batch);
+        Log::random(200_000).append(&engine, [round]);
     }
-    Log::random(200_000).append(&engine, [1]);
     engine.seal_now().unwrap();
-    compact_to(&engine, G, LogId::new(1, 1));
+    compact_to(&engine, G, LogId::new(2, 1));
     (vfs, engine)
 }
 
@@ -64,7 +64,7 @@ fn a_short_read_takes_little_more_than_its_entries() {
 }
 
 #[test]
-fn a_rewrite_reads_a_page_for_each_pair_of_entries() {
+fn a_rewrite_reads_at_most_two_pages_for_each_pair_of_entries() {
     let (vfs, engine) = filled();
     let bytes = bytes_read(&vfs, || assert!(engine.merge(&MergePolicy::EAGER).unwrap().moved_bytes > 0));
     assert!(bytes <= 2 * GROUPS * 2 * PAGE, "{bytes} bytes");

@@ -36,8 +36,8 @@ impl ReadBuffers {
 
 /// The largest read-ahead.
 const BLOCK: u64 = 64 << 10;
-/// The read-ahead is at most a page or this multiple of the bytes that were sequential so far. In a store with many groups, a few
-/// adjacent entries are usually followed by those of other groups.
+/// The read-ahead is this multiple of the bytes that were sequential so far, but at least a page. It starts small, because in a
+/// store with many groups a few adjacent entries are usually followed by those of other groups.
 const GROWTH: u64 = 8;
 /// A read counts as sequential if it skips less than this, which allows for frame headers and padding.
 const GAP: u64 = 8 << 10;
@@ -57,7 +57,7 @@ pub(super) struct Block {
 }
 
 impl Block {
-    /// Returns a range of a segment. The caller will request at most `more` further ranges.
+    /// Returns a range of a segment. `more` is a hint of how many further requests will follow.
     #[inline]
     pub(super) fn get(&mut self, of: &SegmentReader, offset: u64, len: usize, more: u64) -> Result<&[u8]> {
         if self.salt != of.salt || offset < self.offset || offset + len as u64 > self.offset + self.len as u64
